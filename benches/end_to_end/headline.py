@@ -1,7 +1,7 @@
 """The main results on three nodes: with a connection for each client, on a shared one, and with a large store."""
 
-import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -149,12 +149,23 @@ def plaintext(setup: Any) -> list[str]:
 
 
 def anonymous_bytes(service: Any) -> int:
-    return int(max(service.memory(node)["RssAnon"] for node in service.processes))
+    return int(max((service.memory(node).get("RssAnon", 0) for node in list(service.processes)), default=0))
 
 
-def rest(service: Any) -> None:
-    """Records the memory after loading, and lets mmapd release it, so that it does not count for the next load."""
-    service.loaded_bytes = anonymous_bytes(service)
+def peak_memory(setup: Any, work: Callable[[], None]) -> dict[Any, int]:
+    """Runs `work`, and returns the most anonymous bytes that any node of each service had meanwhile."""
+    peaks: dict[Any, int] = {}
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(work)
+        while wait([running], timeout=0.2).not_done:
+            for service in list(setup.running):
+                peaks[service] = max(peaks.get(service, 0), anonymous_bytes(service))
+    running.result()
+    return peaks
+
+
+def release_memory(service: Any) -> None:
+    """mmapd is paused outside its turns, so it needs one to release the memory of its last load."""
     if isinstance(service, Mmapd):
         with its_turn(service):
             await_that("the nodes have released their memory", lambda: anonymous_bytes(service) < RESTED_BYTES)
@@ -162,23 +173,16 @@ def rest(service: Any) -> None:
 
 def large(setup: Any) -> list[str]:
     table = Comparison(setup, Mmapd, EtcdGrpc)
-    table.load("load in random order (one run)", 1, keys=setup.many)
+    loading = peak_memory(setup, lambda: table.load("load in random order (one run)", 1, keys=setup.many))
     for service in table.services:
-        rest(service)
-    peaks = dict.fromkeys(table.services, 0)
-    with ThreadPoolExecutor() as pool:
-        running = pool.submit(table.row, "Put, 256 clients", "put", keys=setup.many, clients=256)
-        while not running.done():
-            for service, peak in peaks.items():
-                peaks[service] = max(peak, anonymous_bytes(service))
-            time.sleep(0.2)
-    running.result()
+        release_memory(service)
+    peaks = peak_memory(setup, lambda: table.row("Put, 256 clients", "put", keys=setup.many, clients=256))
     table.row("linearizable Range beside 64 writers, 64 clients", "get", keys=setup.many, writers=64)
     table.row(f"listing of about {setup.many // 4096} keys beside 64 writers, 4 clients", "prefix", keys=setup.many,
               writers=64, clients=4)
     lines = ["", f"{setup.many} keys, without TLS or authentication.", *table.lines, "",
-             "| service | anonymous MB of a node after loading | peak during the Puts |", "|---|---|---|",
-             *(f"| {it.name} | {it.loaded_bytes / 1e6:.0f} | {peak / 1e6:.0f} |" for it, peak in peaks.items()),
+             "| service | peak anonymous MB of a node while loading | during the Puts, after a rest |", "|---|---|---|",
+             *(f"| {it.name} | {loading[it] / 1e6:.0f} | {peak / 1e6:.0f} |" for it, peak in peaks.items()),
              *restarts(setup, table.services)]
     setup.stop_all()
     return lines

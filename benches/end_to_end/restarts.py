@@ -11,6 +11,7 @@ from over_grpc import command
 from systems import Mmapd, ask, await_that, its_turn
 
 BURST = 900
+SMALL_MEMORY = 160 << 20
 # Few enough that readahead caches only a small part of the store meanwhile.
 UNCACHED_READS = 100
 
@@ -24,6 +25,15 @@ def evict(service: Any, node: int) -> None:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def read_header(service: Any, node: int) -> Any:
+    """Waits until a linearizable read succeeds, and returns the header of its response."""
+    def read() -> Any:
+        status, body = ask(f"{service.bases[node]}/v3/kv/range", "POST", b'{"key":"YQ=="}')
+        return status == 200 and json.loads(body)["header"]
+
+    return await_that("a read succeeds", read, pause=0.005)
+
+
 def restart(service: Any, node: int, *, is_cold: bool) -> float:
     """Kills a node. Returns the seconds from its next start to its first linearizable read."""
     service.kill(node)
@@ -31,8 +41,7 @@ def restart(service: Any, node: int, *, is_cold: bool) -> float:
         evict(service, node)
     start = time.monotonic()
     service.launch(node)
-    url = f"{service.bases[node]}/v3/kv/range"
-    await_that("a read succeeds", lambda: ask(url, "POST", b'{"key":"YQ=="}')[0] == 200, pause=0.005)
+    read_header(service, node)
     return time.monotonic() - start
 
 
@@ -41,45 +50,51 @@ def put(setup: Any, service: Any, *, check: bool = True, **options: int) -> bool
     return subprocess.run(load, check=check, stdout=subprocess.DEVNULL).returncode == 0
 
 
-def survives_burst(setup: Any, service: Any, node: int) -> bool:
-    """Makes a node the leader. Returns whether a burst of writes then succeeds without an election."""
-    def header() -> Any:
-        return json.loads(ask(f"{service.bases[node]}/v3/kv/range", "POST", b'{"key":"YQ=="}')[1])["header"]
+def uncached_follower(service: Any) -> int:
+    """Restarts a follower with a cold cache. mmapd gets too little memory to preload its store, and no log to replay."""
+    node: int = service.follower()
+    if isinstance(service, Mmapd):
+        # A backup begins with a checkpoint.
+        service.opener.open(f"{service.bases[node]}/v1/backup").close()
+        service.settings["MMAPD_LIMITS__MEMORY"] = str(SMALL_MEMORY)
+    restart(service, node, is_cold=True)
+    return node
 
-    target = json.dumps({"targetID": header()["member_id"]}).encode()
+
+def survives_burst(setup: Any, service: Any) -> bool:
+    """Whether a leader with a cold cache serves a burst of writes without a failure or an election."""
+    node = uncached_follower(service)
+    target = json.dumps({"targetID": read_header(service, node)["member_id"]}).encode()
     ask(f"{service.bases[service.leader()]}/v3/maintenance/transfer-leadership", "POST", target)
     await_that("the restarted node leads", lambda: service.leader() == node, pause=0.005)
-    term = header()["raft_term"]
-    return put(setup, service, check=False, clients=BURST, operations=BURST) and bool(header()["raft_term"] == term)
+    term = read_header(service, node)["raft_term"]
+    is_served = put(setup, service, check=False, clients=BURST, operations=BURST)
+    return bool(read_header(service, node)["raft_term"] == term) and is_served
 
 
 def uncached_reads(setup: Any, service: Any) -> str:
-    """The median latency of local reads from a store that is too large to preload, and of the same reads repeated."""
-    node = service.follower()
-    # After an orderly stop there is no log to replay, which would warm the cache.
-    service.processes[node].terminate()
-    service.processes[node].wait()
-    service.settings["MMAPD_LIMITS__MEMORY"] = "160MiB"
-    restart(service, node, is_cold=True)
+    """The mean latency of local reads from a store that is too large to preload, and of the same reads repeated."""
+    if not isinstance(service, Mmapd) or (service.folder / "1/db").stat().st_size <= SMALL_MEMORY:
+        return "-"
+    node = uncached_follower(service)
     load = [setup.grpc, *service.grpc_target(node), "local", f"--keys={setup.many}", "--clients=1",
-            f"--operations={UNCACHED_READS}"]
-    return ", ".join(f"{json.loads(subprocess.check_output(load))['p50']:.2f}" for _ in range(2))
+            f"--operations={UNCACHED_READS}", f"--seed={next(setup.seeds)}"]
+    return ", ".join(f"{json.loads(subprocess.check_output(load))['seconds'] * 1e3 / UNCACHED_READS:.2f}"
+                     for _ in range(2))
 
 
 def restarts(setup: Any, services: list[Any]) -> list[str]:
     lines = ["", "A follower is killed right after writes. Seconds are those to its first read: min / median / max.", "",
-             (f"| service | seconds, warm | seconds, cold | bursts of {BURST} Puts that fail or depose it as a cold leader "
+             (f"| service | seconds, warm | seconds, cold | bursts of {BURST} Puts that fail or depose a cold leader "
               "| ms for a read: uncached, cached |"), "|---|---|---|---|---|"]
     for service in services:
         seconds: dict[bool, list[float]] = {False: [], True: []}
-        failures = 0
         with its_turn(service):
             for is_cold in [False, True] * setup.repetitions:
                 put(setup, service, clients=256, seconds=1)
-                node = service.follower()
-                seconds[is_cold].append(restart(service, node, is_cold=is_cold))
-                failures += is_cold and not survives_burst(setup, service, node)
-            reads = uncached_reads(setup, service) if isinstance(service, Mmapd) else "-"
+                seconds[is_cold].append(restart(service, service.follower(), is_cold=is_cold))
+            reads = uncached_reads(setup, service)
+            failures = sum(not survives_burst(setup, service) for _ in range(setup.repetitions))
         lines.append(f"| {service.name} | {three(seconds[False], 2)} | {three(seconds[True], 2)} "
                      f"| {failures} of {setup.repetitions} | {reads} |")
     return lines
