@@ -139,10 +139,23 @@ async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure>
     let VerifyQuery { identity, revision, at, endpoint, region } = query;
     show_time(at);
     let mut settings = Destination::settings_in_environment().map_err(failure)?;
-    let service = complete_settings(&mut settings, endpoint, region, &|it| std::env::var(it).ok());
+    let service = match (url.trim().split_once("://"), endpoint) {
+        (Some(("s3", _)), endpoint) => {
+            Some(complete_settings(&mut settings, endpoint, region, &|it| std::env::var(it).ok()))
+        }
+        // Unlike a signature for S3, a token can be reused by whoever receives it.
+        (Some(("az" | "gs", _)), Some(reported)) if settings.endpoint.trim().is_empty() => {
+            return Err(Failure::usage(format!(
+                "the cluster reports the endpoint {}; to send your credentials there, set \
+                 MMAPD_BACKUP__ENDPOINT to it",
+                show::text(reported.as_bytes())
+            )));
+        }
+        _ => None,
+    };
     let destination = Destination::new(url, &settings).map_err(failure)?;
     warn_if_mistyped(url);
-    if url.trim().starts_with("s3://") {
+    if let Some(service) = service {
         // The operator's keys will sign requests to it.
         show::aside(&format!("using {}", show::text(service.as_bytes())));
     }

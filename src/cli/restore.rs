@@ -31,7 +31,7 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "FILE", required_unless_present = "from")]
     #[arg(conflicts_with_all = ["from", "at", "revision", "identity"])]
     file: Option<PathBuf>,
-    /// Restore from this archive of continuous backups: s3://BUCKET/PREFIX or a directory
+    /// Restore from this archive of continuous backups: an s3://, az:// or gs:// URL, or a directory
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Restore the state at this time, such as 14:05, "2026-12-26 14:05" (local), "5 minutes ago"

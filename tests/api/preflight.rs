@@ -17,7 +17,7 @@ fn the_check_and_the_start_reject_the_same_settings() {
         ("AWS_SECRET_ACCESS_KEY", "secret"),
     ];
     for (settings, message) in [
-        (&[url("gs://b")][..], "unsupported archive URL"),
+        (&[url("ftp://b")][..], "unsupported archive URL"),
         (&[url("s3:/b")], "looks like a mistyped URL"),
         (&[url("s3//b")], "looks like a mistyped URL"),
         (&[url("nas:/export")], "looks like a network address"),

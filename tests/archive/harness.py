@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
@@ -20,11 +21,15 @@ KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
 DOMAIN = "s3.test"
 
 
-def isolate(module: str) -> None:
+def install_seaweedfs() -> None:
+    if not WEED.exists():
+        run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", f"seaweedfs={VERSION}")
+
+
+def isolate(module: str, install: Callable[[], None] = install_seaweedfs) -> None:
     """Restarts the module in a network namespace that has only loopback, with the test server's keys."""
     if os.getpid() != 1:
-        if not WEED.exists():
-            run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", f"seaweedfs={VERSION}")
+        install()
         env = {name: value for name, value in os.environ.items() if name in ("PATH", "TMPDIR")}
         env |= {"AWS_ENDPOINT_URL": ENDPOINT, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET}
         sys.exit(subprocess.run(isolated(module, *sys.argv[1:]), env=env, check=False).returncode)

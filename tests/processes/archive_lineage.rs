@@ -222,8 +222,8 @@ fn mistaken_restore_from_is_rejected() {
     std::os::unix::fs::symlink(&site.url, site.dir.path().join("link")).expect("a link");
     for (automatic, backup, why) in [
         (false, "restore_from = 'archive'", "needs cluster.automatic"),
-        (true, "restore_from = 'gs://bucket'", "cannot use backup.restore_from"),
-        (true, "restore_from = 'gs://id:hunter2@bucket'", "must not contain credentials"),
+        (true, "restore_from = 'ftp://bucket'", "cannot use backup.restore_from"),
+        (true, "restore_from = 'ftp://id:hunter2@bucket'", "must not contain credentials"),
         (true, "restore_from = 'archive/'\nurl = 'link'", "overlaps"),
         (true, "restore_from = 'archive'\nurl = 'archive/drill'", "overlaps"),
         (true, "restore_from = 'archive/cluster'\nurl = 'archive'", "overlaps"),

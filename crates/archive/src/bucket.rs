@@ -1,5 +1,5 @@
-//! The objects below one prefix, in a directory or in S3. An operation fails once it has made no
-//! progress for 30 s, however large its object is.
+//! The objects below one prefix, in a directory or a cloud. An operation fails once it has made
+//! no progress for 30 s, however large its object is.
 //!
 //! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
 //! reuse large blocks that another thread has freed, so memory would grow with the backup.
@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::cloud;
 use crate::destination::{Destination, Service};
 use crate::directory::Directory;
-use crate::s3;
 use archiver::inventory::Listed;
 use archiver::{Fault, layout};
 
@@ -36,7 +36,7 @@ pub(crate) struct Bucket {
 #[derive(Clone, Debug)]
 enum Store {
     Directory(Directory),
-    S3(s3::Prefix),
+    Cloud(cloud::Prefix),
 }
 
 impl Bucket {
@@ -44,7 +44,7 @@ impl Bucket {
     pub(crate) fn open(Destination { url, service }: Destination) -> Result<Self, Fault> {
         let store = match service {
             Service::Directory(path) => Store::Directory(Directory(path)),
-            Service::S3(s3) => Store::S3(s3::Prefix::open(*s3)?),
+            Service::Cloud(access) => Store::Cloud(cloud::Prefix::open(*access)?),
         };
         Ok(Self { url, store })
     }
@@ -52,7 +52,7 @@ impl Bucket {
     pub(crate) fn below(&self, name: &str) -> Self {
         let store = match &self.store {
             Store::Directory(Directory(path)) => Store::Directory(Directory(path.join(name))),
-            Store::S3(prefix) => Store::S3(prefix.below(name)),
+            Store::Cloud(prefix) => Store::Cloud(prefix.below(name)),
         };
         Self { url: format!("{}/{name}", self.url), store }
     }
@@ -61,11 +61,11 @@ impl Bucket {
         matches!(self.store, Store::Directory(_))
     }
 
-    /// Creates the bucket's own directory and its parents. S3 needs none.
+    /// Creates the bucket's own directory and its parents. A cloud needs none.
     pub(crate) fn create(&self) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.create()),
-            Store::S3(_) => Ok(()),
+            Store::Cloud(_) => Ok(()),
         }
     }
 
@@ -74,7 +74,7 @@ impl Bucket {
         let content = Bytes::from(content);
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.put(name, &content)),
-            Store::S3(prefix) => runtime().block_on(prefix.put(name, &content)),
+            Store::Cloud(prefix) => runtime().block_on(prefix.put(name, &content)),
         }
     }
 
@@ -87,7 +87,7 @@ impl Bucket {
     pub(crate) async fn fetch(&self, name: &str) -> Result<Bytes, Fault> {
         let content = match &self.store {
             Store::Directory(directory) => directory.get(name).await?,
-            Store::S3(prefix) => prefix.get(name).await?,
+            Store::Cloud(prefix) => prefix.get(name).await?,
         };
         if !layout::matches_hash(name, &content) {
             return Err(Fault::corrupt(name, "its content does not match its hash"));
@@ -131,15 +131,15 @@ impl Bucket {
             Store::Directory(root) => {
                 listed.extend(runtime().block_on(root.list(directory, after))?)
             }
-            Store::S3(prefix) => runtime().block_on(prefix.list(directory, after, listed))?,
+            Store::Cloud(prefix) => runtime().block_on(prefix.list(directory, after, listed))?,
         }
         listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(())
     }
 
-    /// Whether an S3 service has sent any response, even an error.
+    /// Whether a cloud has sent any response, even an error.
     pub(crate) fn has_responded(&self) -> bool {
-        matches!(&self.store, Store::S3(prefix) if prefix.has_responded())
+        matches!(&self.store, Store::Cloud(prefix) if prefix.has_responded())
     }
 
     /// The last part of the URL. For an archive, that is its cluster's ID.
@@ -159,7 +159,7 @@ impl Bucket {
     fn children(&self) -> Result<Vec<String>, Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.children()),
-            Store::S3(prefix) => runtime().block_on(prefix.children()),
+            Store::Cloud(prefix) => runtime().block_on(prefix.children()),
         }
     }
 
@@ -175,7 +175,7 @@ impl Bucket {
     pub(crate) fn delete(&self, names: &[String]) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.delete(names)),
-            Store::S3(prefix) => runtime().block_on(prefix.delete(names)),
+            Store::Cloud(prefix) => runtime().block_on(prefix.delete(names)),
         }
     }
 }

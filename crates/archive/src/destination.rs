@@ -1,12 +1,12 @@
 //! Validates an archive's location and the settings to access it, without any network access.
 //!
-//! Without credentials, `object_store` would query the cloud's metadata service. An S3 client can
+//! Without credentials, `object_store` would query the cloud's metadata service. A client can
 //! only be built from a [`Destination`], which has keys or the operator's request for that service.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use crate::s3::{Access, Lookup, nonempty};
+use crate::cloud::{Access, Lookup, Provider, nonempty};
 use archiver::Fault;
 
 /// Where an archive is stored.
@@ -19,11 +19,11 @@ pub struct Destination {
 #[derive(Debug)]
 pub(crate) enum Service {
     Directory(PathBuf),
-    S3(Box<Access>),
+    Cloud(Box<Access>),
 }
 
 impl Destination {
-    /// Validates `url`. The `AWS_*` environment variables supply what `settings` leaves empty.
+    /// Validates `url`. The cloud's environment variables supply what `settings` leaves empty.
     pub fn new(url: &str, settings: &settings::Backup) -> Result<Self, Fault> {
         Self::parse(url.trim(), settings, &|name| nonempty(&std::env::var(name).ok()?))
     }
@@ -59,12 +59,25 @@ impl Destination {
     /// The warning if requests go through a proxy, which may be meant for other programs.
     #[must_use]
     pub fn proxy_warning(&self) -> Option<String> {
-        let Service::S3(access) = &self.service else { return None };
-        Some(format!("backups to S3 use a proxy, because {}", access.proxy.as_ref()?.advice))
+        let Service::Cloud(access) = &self.service else { return None };
+        let name = access.provider.name();
+        Some(format!("backups to {name} use a proxy, because {}", access.proxy.as_ref()?.advice))
     }
 
-    /// Fails if backups to this destination could change what `backup.restore_from` names.
+    /// Fails if backups to this destination could change what `backup.restore_from` names, or would
+    /// lack the requested encryption.
     pub(crate) fn check_writable(&self, settings: &settings::Backup) -> Result<(), Fault> {
+        if matches!(&self.service, Service::Cloud(access) if access.provider != Provider::S3)
+            && nonempty(&settings.kms_key_id)
+                .or(nonempty(&settings.server_side_encryption))
+                .is_some()
+        {
+            return Err(Fault::Config(
+                "backup.kms_key_id and backup.server_side_encryption apply only to S3; remove them, \
+                 and set a default key on the bucket or storage account"
+                    .into(),
+            ));
+        }
         let location = |url: &str| local_path(url).and_then(resolve).unwrap_or_else(|| url.into());
         let source = settings.restore_from.trim();
         if source.is_empty() {
@@ -83,13 +96,9 @@ impl Destination {
 
     /// No error quotes the URL, because it may contain a password.
     fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Fault> {
-        let service = if let Some(path) = local_path(url) {
-            Service::Directory(directory(path)?)
-        } else if let Some(location) = url.strip_prefix("s3://") {
-            Service::S3(Box::new(Access::parse(location, settings, env)?))
-        } else {
-            let why = "unsupported archive URL: use s3://BUCKET/PREFIX or a directory";
-            return Err(Fault::Config(why.into()));
+        let service = match local_path(url) {
+            Some(path) => Service::Directory(directory(path)?),
+            None => Service::Cloud(Box::new(Access::parse(url, settings, env)?)),
         };
         Ok(Self { url: url.trim_end_matches('/').to_owned(), service })
     }
@@ -138,6 +147,8 @@ fn mistake(path: &str) -> Option<(&'static str, &'static str)> {
         || [".com", ".net", ".org", ".io"].iter().any(|end| first.ends_with(end));
     if path.starts_with(['~', '$', '"', '\'']) {
         Some(SHELL)
+    } else if path.contains("AccountKey=") {
+        Some(("looks like a connection string", "use az://ACCOUNT/CONTAINER/PREFIX"))
     } else if has_scheme || is_word && (rest.starts_with('/') || is_domain) {
         Some(URL)
     } else if path.starts_with("//") || first.contains([':', '\\']) {
@@ -171,7 +182,7 @@ mod tests {
             "s3://",
             "s3://id:hunter2@b",
             "s3://b/../p",
-            "gs://b",
+            "gcs://b",
             "S3://b",
             "s3:/b",
             "S3:/b",

@@ -1,8 +1,8 @@
-//! Continuous backups to a directory or an S3 bucket, and restores to a point in time.
+//! Continuous backups to a directory or a cloud's bucket, and restores to a point in time.
 //!
 //! | module | role |
 //! |---|---|
-//! | `destination`, `bucket`, `directory`, `s3` | validate a location, and read and write its objects |
+//! | `destination`, `bucket`, `directory`, `cloud` | validate a location, and read and write its objects |
 //! | `encryption`, `parts` | the contents of objects |
 //! | `node` | runs the crate `archiver` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
@@ -19,6 +19,7 @@ mod archives;
 mod automatic;
 mod bucket;
 mod clocks;
+mod cloud;
 mod destination;
 mod directory;
 mod encryption;
@@ -31,7 +32,6 @@ mod parts;
 pub mod recovery;
 mod replay;
 mod restore;
-mod s3;
 mod source;
 
 pub use archiver::{Fault, Record, layout};

@@ -1,4 +1,4 @@
-//! The limits on time and size that directories and S3 share.
+//! The limits on time and size that directories and clouds share.
 
 use std::time::Duration;
 

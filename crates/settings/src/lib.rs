@@ -462,13 +462,15 @@ pub struct Limits {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Backup {
-    /// Destination: `s3://BUCKET/PREFIX`, or a directory that all nodes share.
+    /// Destination: a bucket's URL, or a shared directory.
     ///
+    /// A URL is `s3://BUCKET/PREFIX`, `az://ACCOUNT/CONTAINER/PREFIX` or `gs://BUCKET/PREFIX`.
     /// Once continuous backups have begun, only `mmapctl backups disable` ends them.
     pub url: String,
-    /// URL of an S3-compatible service.
+    /// The storage service's URL.
     ///
-    /// Defaults to `AWS_ENDPOINT_URL`, or else to Amazon S3.
+    /// Defaults to `AWS_ENDPOINT_URL` for S3, or else to the cloud's public endpoint. For Azure it
+    /// includes the account, as in `https://ACCOUNT.blob.core.usgovcloudapi.net`.
     pub endpoint: String,
     /// The bucket's region.
     ///
@@ -479,7 +481,7 @@ pub struct Backup {
     /// Setting `AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true` also enables this.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub virtual_hosted: bool,
-    /// PEM file with further CAs to trust for S3.
+    /// PEM file with further CAs to trust.
     ///
     /// Defaults to `AWS_CA_BUNDLE`.
     pub ca_bundle: PathBuf,
@@ -491,8 +493,11 @@ pub struct Backup {
     ///
     /// Defaults to `AWS_SSE_KMS_KEY_ID`.
     pub kms_key_id: String,
-    /// File that sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    /// File with the bucket's keys.
     ///
+    /// For S3, it sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. For Azure, it sets
+    /// `AZURE_STORAGE_KEY`, `AZURE_STORAGE_SAS_TOKEN`, or `AZURE_CLIENT_SECRET` with
+    /// `AZURE_CLIENT_ID` and `AZURE_TENANT_ID`. For Google, it is a service account's JSON key.
     /// Changes to the file apply immediately. If empty, the keys are read from the environment.
     pub credentials: PathBuf,
     /// Without keys, request the machine's or pod's credentials from the cloud.

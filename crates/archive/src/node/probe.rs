@@ -72,15 +72,30 @@ impl Probe {
     }
 
     fn write(&self) -> Result<String, Fault> {
-        let name = layout::name(&format!("{DIRECTORY}/{}", random_u64() >> 1), CONTENT, "");
+        let stem = format!("{DIRECTORY}/{}", random_u64() >> 1);
+        let name = layout::name(&stem, CONTENT, "");
         self.bucket.put(&name, CONTENT.to_vec())?;
-        let read = self.bucket.get(&name).and_then(|_| self.bucket.list_in(DIRECTORY, None));
-        let listed = read.and_then(|listed| {
-            let found = listed.iter().find(|object| object.name == name).map(drop);
-            found.ok_or_else(|| Fault::unavailable("a new object is missing from the listing"))
-        });
-        listed.inspect_err(|_| self.delete(name.clone()))?;
+        self.read(&name, &stem).inspect_err(|_| self.delete(name.clone()))?;
         Ok(name)
+    }
+
+    fn read(&self, name: &str, stem: &str) -> Result<(), Fault> {
+        self.bucket.get(name)?;
+        let is_listed = |after| {
+            self.bucket.list_in(DIRECTORY, after).map(|all| all.iter().any(|it| it.name == name))
+        };
+        if !is_listed(None)? {
+            return Err(Fault::unavailable("a new object is missing from the listing"));
+        }
+        // As in the checks of the log, the offset is not an object's name. A service may ignore it.
+        if !is_listed(Some(stem))? {
+            return Err(Fault::Denied(
+                "the service omits objects from a listing with an offset, so the archive cannot be \
+                 checked; upgrade the service or use another one"
+                    .into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Keys that may not delete are fine.

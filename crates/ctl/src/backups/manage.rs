@@ -13,7 +13,8 @@ const FAILED_POLLS_MAX: u32 = 5;
 
 #[derive(Args, Debug)]
 pub(super) struct Enable {
-    /// s3://BUCKET/PREFIX, or the path of a directory that all nodes share.
+    /// s3://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, gs://BUCKET/PREFIX, or the path of a
+    /// directory that all nodes share.
     url: String,
     /// Encrypt to this public age key; repeat it for several. Without it, the current keys stay.
     #[arg(long, value_name = "KEY")]
@@ -24,6 +25,9 @@ pub(super) struct Enable {
     /// URL of an S3-compatible service, instead of Amazon S3.
     #[arg(long, value_name = "URL")]
     s3_endpoint: Option<String>,
+    /// Like --s3-endpoint, for any cloud. An empty URL selects the cloud's public endpoint.
+    #[arg(long, value_name = "URL", conflicts_with = "s3_endpoint")]
+    storage_endpoint: Option<String>,
     /// The bucket's region.
     #[arg(long)]
     region: Option<String>,
@@ -44,15 +48,19 @@ impl Enable {
             show::aside("warning: each node resolves a relative path in its own working directory");
         }
         let has_keys = self.no_encryption || !self.encrypt_to.is_empty();
+        let client = common.client()?;
+        let endpoint = self.storage_endpoint.clone().or_else(|| self.s3_endpoint.clone());
+        if endpoint.is_none() {
+            check_same_cloud(&client, &self.url).await?;
+        }
         let values = [
             ("backup.url", Some(self.url.clone())),
             ("backup.encrypt_to", has_keys.then(|| self.encrypt_to.join(","))),
-            ("backup.endpoint", self.s3_endpoint.clone()),
+            ("backup.endpoint", endpoint),
             ("backup.region", self.region.clone()),
         ];
         let given = values.into_iter().filter(|(_, value)| value.is_some());
         let changes: SettingChanges = given.map(|(name, value)| (name.into(), value)).collect();
-        let client = common.client()?;
         client.change_settings(&changes).await?;
         let status = loop {
             let status = poll(&client).await?;
@@ -71,6 +79,23 @@ impl Enable {
         let how = if status.encrypt_to.is_empty() { "not encrypted" } else { "encrypted" };
         show::line(&format!("every voter can use the destination; backups go to {url}, {how}"))
     }
+}
+
+/// The endpoint of one cloud must not receive the credentials for another.
+async fn check_same_cloud(client: &Client, url: &str) -> Result<(), Failure> {
+    let cloud =
+        |url: &str| ["s3://", "az://", "gs://"].into_iter().find(|it| url.trim().starts_with(it));
+    if let Some(new) = cloud(url)
+        && let Ok(BackupsBody { url: Some(current), endpoint: Some(_), .. }) =
+            client.backups().await
+        && let Some(old) = cloud(&current).filter(|old| *old != new)
+    {
+        return Err(Failure::usage(format!(
+            "backup.endpoint is set for {old}; pass --storage-endpoint with the endpoint for {new}, \
+             or with '' for the public one"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) async fn disable(common: &Common) -> Result<(), Failure> {

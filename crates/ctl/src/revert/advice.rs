@@ -53,7 +53,14 @@ fn advice(
     }
     let mut text = "the archive has that point. Run this".to_owned();
     let mut options = vec!["--from", url];
-    if !url.starts_with("s3://") {
+    let variables: &[_] = match url.split_once("://") {
+        Some(("s3", _)) => {
+            &[("AWS_ENDPOINT_URL", &status.endpoint), ("AWS_REGION", &status.region)]
+        }
+        Some(("az" | "gs", _)) => &[("MMAPD_BACKUP__ENDPOINT", &status.endpoint)],
+        _ => &[],
+    };
+    if variables.is_empty() {
         text += " on a machine that has the archive's directory";
     }
     if status.full.iter().any(|full| full.encrypted) || !status.encrypt_to.is_empty() {
@@ -61,7 +68,7 @@ fn advice(
         options.extend(["--identity", "FILE"]);
     }
     text += ":\n  ";
-    for (name, value) in [("AWS_ENDPOINT_URL", &status.endpoint), ("AWS_REGION", &status.region)] {
+    for (name, value) in variables {
         text.extend(value.as_ref().map(|value| format!("{name}={} ", shell_word(value))));
     }
     text + &command(args, when, &options)

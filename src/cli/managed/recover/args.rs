@@ -23,7 +23,7 @@ pub(in crate::cli) struct RecoverArgs {
     /// The config file of a hand-configured node; with --dir, a file with further settings
     #[arg(long, value_name = "FILE")]
     pub(super) config: Vec<PathBuf>,
-    /// The archive of continuous backups, s3://BUCKET/PREFIX or a directory [default: the
+    /// The archive of continuous backups, a bucket's URL or a directory [default: the
     /// survivor's backup.url]
     #[arg(long, value_name = "URL")]
     from: Option<String>,
@@ -134,7 +134,8 @@ impl RecoverArgs {
 
 /// Whether an environment variable may be needed to reach the archive.
 fn is_for_archive(name: &str) -> bool {
-    name.starts_with("AWS_")
-        || name.starts_with("MMAPD_BACKUP__")
+    ["AWS_", "AZURE_", "IDENTITY_", "GOOGLE_", "GCE_METADATA_", "MMAPD_BACKUP__"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
         || name.to_ascii_uppercase().ends_with("_PROXY")
 }

@@ -1,4 +1,4 @@
-//! Validates how a bucket is accessed. Each setting defaults to an environment variable.
+//! Validates how a bucket is accessed.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::keys::Keys;
-use super::proxy::{Proxies, ProxyUse, ip_address};
+use super::provider::{Options, Provider};
+use super::proxy::{Proxies, ProxyUse};
+use super::{azure, google, s3};
 use archiver::Fault;
 
 /// Returns the value of a variable, unless it is empty.
@@ -16,18 +18,17 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[derive(Debug)]
 pub(crate) struct Access {
+    pub(crate) provider: Provider,
+    /// The archive's URL without the prefix.
+    pub(super) root: String,
+    /// Azure calls it a container.
     pub(super) bucket: String,
     pub(super) prefix: Path,
-    /// With `is_virtual_hosted`, its host stands for the bucket. `None` is Amazon S3.
-    pub(super) endpoint: Option<Url>,
-    pub(super) is_virtual_hosted: bool,
-    pub(super) region: String,
+    endpoint: Url,
+    pub(super) has_custom_endpoint: bool,
+    pub(super) options: Options,
     /// `None` if the operator asks for the machine's credentials.
     pub(super) keys: Option<Keys>,
-    /// The value of the header `x-amz-server-side-encryption`.
-    pub(super) encryption: Option<String>,
-    pub(super) kms_key: Option<String>,
-    pub(super) sends_checksums: bool,
     /// These are trusted in addition to the system's CAs.
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) proxies: Proxies,
@@ -42,54 +43,69 @@ pub(crate) fn nonempty(text: &str) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
 }
 
 impl Access {
-    /// `location` is `BUCKET/PREFIX`. No error quotes a value, because it may be a misplaced secret.
+    /// No error quotes a value, because it may be a misplaced secret.
     pub(crate) fn parse(
-        location: &str,
+        url: &str,
         settings: &settings::Backup,
         env: Lookup<'_>,
     ) -> Result<Self, Fault> {
-        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let is_valid = is_name(bucket) && !location.contains(['?', '@']);
-        let prefix = Path::parse(prefix).ok().filter(|_| is_valid).ok_or_else(|| {
-            invalid("invalid S3 URL: use s3://BUCKET/PREFIX, without credentials or a query")
+        let (provider, location) = Provider::of_url(url).ok_or_else(|| {
+            invalid(
+                "unsupported archive URL: use s3://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, \
+                 gs://BUCKET/PREFIX or a directory",
+            )
         })?;
-        let keys = Keys::find(settings, env)?;
-        let region = nonempty(&settings.region)
-            .or_else(|| env("AWS_REGION"))
-            .or_else(|| env("AWS_DEFAULT_REGION"))
-            .unwrap_or_else(|| "us-east-1".into());
-        if !is_name(&region) {
-            return Err(invalid("invalid S3 region: use a name such as eu-west-1"));
+        let malformed = || {
+            let (name, form) = (provider.name(), provider.url_form());
+            invalid(format!("invalid {name} URL: use {form}, without credentials or a query"))
+        };
+        let (account, path) = match provider {
+            Provider::Azure => location.split_once('/').ok_or_else(malformed)?,
+            Provider::S3 | Provider::Google => ("", location),
+        };
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let root = url[..url.len() - prefix.len()].trim_end_matches('/').to_owned();
+        // The portal shows a SAS token without its question mark.
+        let has_token = provider == Provider::Azure && location.contains("sig=");
+        let is_valid = is_name(bucket) && !location.contains(['?', '@']) && !has_token;
+        let prefix = Path::parse(prefix).ok().filter(|_| is_valid).ok_or_else(malformed)?;
+        let keys = Keys::find(provider, settings, env)?;
+        let (default, options) = match provider {
+            Provider::S3 => {
+                let options = s3::Options::parse(settings, env, keys.is_some())?;
+                (options.amazon_endpoint(), Options::S3(options))
+            }
+            Provider::Azure => {
+                let options = azure::Options::parse(account, env, keys.is_some())?;
+                (format!("https://{account}.blob.core.windows.net"), Options::Azure(options))
+            }
+            Provider::Google => (google::ENDPOINT.to_owned(), Options::Google),
+        };
+        let custom = custom_endpoint(provider, settings, env)?;
+        let has_custom_endpoint = custom.is_some();
+        let mut endpoint = custom.or_else(|| http_url(&default)).ok_or_else(malformed)?;
+        if let Options::S3(options) = &options {
+            options.name_bucket(&mut endpoint, bucket)?;
         }
-        let is_virtual_hosted = is_virtual_hosted(settings, env)?;
-        let endpoint = nonempty(&settings.endpoint).or_else(|| env("AWS_ENDPOINT_URL"));
-        let endpoint = endpoint.map(|it| parse_endpoint(&it, is_virtual_hosted.then_some(bucket)));
-        let endpoint = endpoint.transpose()?;
         let proxies = Proxies::new(env);
-        let subdomain = if is_virtual_hosted { format!("{bucket}.") } else { String::new() };
-        let amazon = Url::parse(&format!("https://{subdomain}s3.{region}.amazonaws.com"));
-        let target = endpoint.clone().or(amazon.ok());
-        let proxy = target.as_ref().map_or(Ok(None), |url| proxies.route(url))?;
-        let (encryption, kms_key) = encryption(settings, env, keys.is_none())?;
-        let checksums = env("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
+        let proxy = proxies.route(&endpoint)?.map(|proxy| ProxyUse::new(&proxy, &endpoint, env));
         let mut access = Self {
+            provider,
+            root,
             bucket: bucket.to_owned(),
             prefix,
             endpoint,
-            is_virtual_hosted,
-            region,
+            has_custom_endpoint,
+            options,
             keys,
-            encryption,
-            kms_key,
-            sends_checksums: !checksums.eq_ignore_ascii_case("when_required"),
             authorities: Vec::new(),
             proxies,
-            proxy: proxy.zip(target).map(|(proxy, target)| ProxyUse::new(&proxy, &target, env)),
+            proxy,
         };
         if !settings.ca_bundle.as_os_str().is_empty() {
             access.authorities = authorities("backup.ca_bundle", settings.ca_bundle.clone())?;
@@ -100,58 +116,35 @@ impl Access {
     }
 
     pub(super) fn is_plain_http(&self) -> bool {
-        self.endpoint.as_ref().is_some_and(|url| url.scheme() == "http")
+        self.endpoint.scheme() == "http"
+    }
+
+    /// Where requests go, without a trailing slash.
+    pub(super) fn endpoint(&self) -> &str {
+        self.endpoint.as_str().trim_end_matches('/')
     }
 }
 
-fn is_virtual_hosted(settings: &settings::Backup, env: Lookup<'_>) -> Result<bool, Fault> {
-    const NAME: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
-    match env(NAME).unwrap_or_default().to_ascii_lowercase().as_str() {
-        "true" | "1" | "on" | "yes" | "y" => Ok(true),
-        "" | "false" | "0" | "off" | "no" | "n" => Ok(settings.virtual_hosted),
-        _ => Err(invalid(format!("invalid {NAME}: use true or false"))),
-    }
-}
-
-/// Puts `bucket` in front of the host, unless it is there already or the host is an IP address.
-fn parse_endpoint(text: &str, bucket: Option<&str>) -> Result<Url, Fault> {
-    let url = Url::parse(text)
+pub(super) fn http_url(text: &str) -> Option<Url> {
+    Url::parse(text)
         .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']));
-    let why = "invalid S3 endpoint: use a URL such as https://s3.example.com, without credentials";
-    let mut url = url.ok_or_else(|| invalid(why))?;
-    let host = url.host_str().unwrap_or_default().to_owned();
-    if let Some(bucket) = bucket
-        && ip_address(&url).is_none()
-        && !format!("{host}.").starts_with(&format!("{bucket}."))
-    {
-        let named = url.set_host(Some(&format!("{bucket}.{host}")));
-        named.map_err(|_| invalid("the bucket's name is not valid in a host name"))?;
-    }
-    Ok(url)
+        .filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']))
 }
 
-/// The kind of server-side encryption, and its KMS key.
-fn encryption(
+fn custom_endpoint(
+    provider: Provider,
     settings: &settings::Backup,
     env: Lookup<'_>,
-    has_instance_credentials: bool,
-) -> Result<(Option<String>, Option<String>), Fault> {
-    let key = nonempty(&settings.kms_key_id).or_else(|| env("AWS_SSE_KMS_KEY_ID"));
-    if key.as_ref().is_some_and(|key| !key.chars().all(|c| c.is_ascii_graphic())) {
-        return Err(invalid("invalid KMS key: use its ID, alias or ARN"));
-    }
-    let kind = nonempty(&settings.server_side_encryption)
-        .or_else(|| env("AWS_SERVER_SIDE_ENCRYPTION"))
-        .or_else(|| key.as_ref().map(|_| "aws:kms".into()));
-    match (kind.as_deref(), &key) {
-        (None | Some("AES256"), None) | (Some("aws:kms" | "aws:kms:dsse"), _) => Ok((kind, key)),
-        // With these credentials `object_store` reads the environment itself, as in version 0.3.0.
-        (Some("sse-c"), None) if has_instance_credentials => Ok((kind, key)),
-        _ => Err(invalid(
-            "invalid server-side encryption: use aws:kms or aws:kms:dsse, or AES256 without a KMS key",
-        )),
-    }
+) -> Result<Option<Url>, Fault> {
+    let (inherited, example) = match provider {
+        Provider::S3 => (env("AWS_ENDPOINT_URL"), "https://s3.example.com"),
+        Provider::Azure => (None, "https://ACCOUNT.blob.core.windows.net"),
+        Provider::Google => (None, google::ENDPOINT),
+    };
+    let name = provider.name();
+    let why = format!("invalid {name} endpoint: use a URL such as {example}, without credentials");
+    let text = nonempty(&settings.endpoint).or(inherited);
+    text.map(|text| http_url(&text).ok_or_else(|| invalid(why))).transpose()
 }
 
 fn authorities(setting: &str, path: PathBuf) -> Result<Vec<CertificateDer<'static>>, Fault> {
@@ -169,6 +162,7 @@ fn authorities(setting: &str, path: PathBuf) -> Result<Vec<CertificateDer<'stati
     Ok(found)
 }
 
+/// These tests only parse. They build no client.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,7 +175,7 @@ mod tests {
         ];
         let env =
             |name: &str| nonempty(variables.iter().chain(&defaults).find(|(it, _)| *it == name)?.1);
-        Access::parse("b/p", &settings::Backup::default(), &env)
+        Access::parse("s3://b/p", &settings::Backup::default(), &env)
     }
 
     #[test]
@@ -202,7 +196,7 @@ mod tests {
         ] {
             let style = ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "TRUE");
             let access = parse(&[("AWS_ENDPOINT_URL", endpoint), style]).unwrap();
-            assert_eq!(access.endpoint.unwrap().as_str(), expected);
+            assert_eq!(access.endpoint.as_str(), expected);
         }
     }
 
@@ -231,6 +225,24 @@ mod tests {
                 ("HTTPS_PROXY", "127.0.0.1:1"),
             ]);
             assert!(access.unwrap().proxy.unwrap().advice.contains(host));
+        }
+    }
+
+    #[test]
+    fn the_other_clouds_ignore_the_endpoint_variable_of_s3() {
+        let settings = settings::Backup { instance_credentials: true, ..Default::default() };
+        let env = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| "http://127.0.0.1:1".into());
+        for (root, endpoint) in [
+            ("az://shop/b", "https://shop.blob.core.windows.net"),
+            ("gs://b", "https://storage.googleapis.com"),
+        ] {
+            for (path, prefix) in [("", ""), ("/", ""), ("/p/q/", "p/q")] {
+                let it = Access::parse(&format!("{root}{path}"), &settings, &env).unwrap();
+                assert_eq!(
+                    [it.endpoint(), &it.root, &it.bucket, it.prefix.as_ref()],
+                    [endpoint, root, "b", prefix]
+                );
+            }
         }
     }
 

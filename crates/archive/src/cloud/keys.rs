@@ -1,25 +1,33 @@
-//! S3 access keys. Their file is read for each request, so rotating them needs no signal.
+//! A bucket's keys. Their file is read for each operation, so rotating them needs no signal.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use object_store::CredentialProvider;
-use object_store::aws::AwsCredential;
-
-use super::access::{Lookup, invalid, nonempty};
-use api::text::{bare, credentials, read_text};
+use super::access::{Lookup, invalid};
+use super::provider::{Provider, Secret};
+use api::text::read_text;
 use archiver::Fault;
+
+const LOG_TARGET: &str = "mmapd::s3::keys";
+const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+
+struct KeyFile {
+    provider: Provider,
+    path: PathBuf,
+    /// The setting or variable that names the file.
+    origin: &'static str,
+}
 
 pub(super) struct Keys {
     /// `None` for keys from the environment or from a pipe.
-    file: Option<PathBuf>,
+    file: Option<KeyFile>,
     state: Mutex<State>,
 }
 
 struct State {
-    current: Arc<AwsCredential>,
+    current: Arc<Secret>,
     rotated_at: Option<Instant>,
     is_file_invalid: bool,
 }
@@ -33,21 +41,39 @@ impl fmt::Debug for Keys {
 impl Keys {
     /// `None` only if there are no keys and the settings ask for the machine's credentials.
     pub(super) fn find(
+        provider: Provider,
         settings: &settings::Backup,
         env: Lookup<'_>,
     ) -> Result<Option<Self>, Fault> {
-        let path = &settings.credentials;
-        let found = if path.as_os_str().is_empty() { look_up(env) } else { Some(read(path)?) };
+        let file = if settings.credentials.as_os_str().is_empty() {
+            let path = env(GOOGLE_FILE).filter(|_| provider == Provider::Google);
+            path.map(|path| KeyFile { provider, path: path.into(), origin: GOOGLE_FILE })
+        } else {
+            Some(KeyFile {
+                provider,
+                path: settings.credentials.clone(),
+                origin: "backup.credentials",
+            })
+        };
+        let found = match &file {
+            Some(file) => Some(file.read()?),
+            None => provider.secret_in_variables(env)?,
+        };
         if found.is_none() && !settings.instance_credentials {
-            return Err(invalid(
-                "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-                 backup.credentials or backup.instance_credentials",
-            ));
+            return Err(invalid(format!(
+                "no {} credentials: set {}, backup.credentials or backup.instance_credentials",
+                provider.name(),
+                provider.key_variables()
+            )));
         }
         Ok(found.map(|keys| {
             let state = State { current: Arc::new(keys), rotated_at: None, is_file_invalid: false };
-            Self { file: path.is_file().then(|| path.clone()), state: Mutex::new(state) }
+            Self { file: file.filter(|it| it.path.is_file()), state: Mutex::new(state) }
         }))
+    }
+
+    pub(super) fn current(&self) -> Arc<Secret> {
+        Arc::clone(&self.refreshed().current)
     }
 
     /// Whether a request that began `within` this time may have been signed with older keys.
@@ -58,16 +84,17 @@ impl Keys {
     /// The file may be missing or incomplete while it is replaced. Then the old keys remain.
     fn refreshed(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(found) = self.file.as_deref().map(read) else { return state };
+        let Some(file) = &self.file else { return state };
+        let (found, name) = (file.read(), file.provider.name());
         let was_invalid = std::mem::replace(&mut state.is_file_invalid, found.is_err());
         match found {
             Ok(keys) if keys != *state.current => {
                 state.current = Arc::new(keys);
                 state.rotated_at = Some(Instant::now());
-                telemetry::log!(INFO, "S3 credentials reloaded");
+                telemetry::log!(target: LOG_TARGET, INFO, "{name} credentials reloaded");
             }
             Err(error) if !was_invalid => {
-                telemetry::log!(WARN, %error, "S3 credentials not reloaded; using the previous ones");
+                telemetry::log!(target: LOG_TARGET, WARN, %error, "{name} credentials not reloaded; using the previous ones");
             }
             Ok(_) | Err(_) => {}
         }
@@ -75,41 +102,14 @@ impl Keys {
     }
 }
 
-#[async_trait::async_trait]
-impl CredentialProvider for Keys {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        Ok(Arc::clone(&self.refreshed().current))
+impl KeyFile {
+    fn read(&self) -> Result<Secret, Fault> {
+        let source = format!("the file in {}", self.origin);
+        let unreadable = |why: String| invalid(format!("cannot read {source}: {why}"));
+        let bytes = std::fs::read(&self.path).map_err(|error| unreadable(error.to_string()))?;
+        let text = read_text(&bytes).map_err(|why| unreadable(why.to_string()))?;
+        self.provider.secret_in_file(&text, &source)
     }
-}
-
-fn read(path: &Path) -> Result<AwsCredential, Fault> {
-    let unreadable =
-        |why: String| invalid(format!("cannot read the file in backup.credentials: {why}"));
-    let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-    let text = read_text(&bytes).map_err(|why| unreadable(why.to_string()))?;
-    let in_file = |name: &str| {
-        let mut found = credentials(&text).filter(|line| line.name.eq_ignore_ascii_case(name));
-        let line = found.next().filter(|_| found.next().is_none())?;
-        nonempty(line.value)
-    };
-    look_up(&in_file).ok_or_else(|| {
-        invalid(
-            "no S3 credentials: the file in backup.credentials needs one line \
-             AWS_ACCESS_KEY_ID=... and one line AWS_SECRET_ACCESS_KEY=...",
-        )
-    })
-}
-
-fn look_up(lookup: Lookup<'_>) -> Option<AwsCredential> {
-    let is_printable = |text: &String| text.chars().all(|c| c.is_ascii_graphic());
-    let value = |name| nonempty(bare(&lookup(name)?)).filter(is_printable);
-    Some(AwsCredential {
-        key_id: value("AWS_ACCESS_KEY_ID")?,
-        secret_key: value("AWS_SECRET_ACCESS_KEY")?,
-        token: value("AWS_SESSION_TOKEN"),
-    })
 }
 
 #[cfg(test)]
@@ -120,19 +120,20 @@ mod tests {
     fn a_file_needs_exactly_one_pair_of_keys_or_the_old_ones_remain() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let settings = settings::Backup { credentials: file.path().into(), ..Default::default() };
-        let find = || Keys::find(&settings, &|_| Some("x".into()));
+        let find = || Keys::find(Provider::S3, &settings, &|_| Some("x".into()));
         let pair = "[default]\r\naws_access_key_id = id\r\nAWS_SECRET_ACCESS_KEY=\"hunter2\"\r\n";
         std::fs::write(&file, pair).unwrap();
         let keys = find().unwrap().unwrap();
         assert!(!format!("{keys:?}").contains("hunter2"));
+        let has = |it: &str| matches!(&*keys.current(), Secret::S3 { secret_key, .. } if secret_key == it);
         for text in ["", &pair.replace("hunter2", ""), &pair.repeat(2)] {
             std::fs::write(&file, text).unwrap();
             assert!(!find().unwrap_err().to_string().contains("hunter2"));
-            assert_eq!(keys.refreshed().current.secret_key, "hunter2");
+            assert!(has("hunter2"));
         }
         assert!(!keys.were_rotated(Duration::MAX));
         std::fs::write(&file, pair.replace("hunter2", "new")).unwrap();
         assert!(keys.were_rotated(Duration::MAX));
-        assert_eq!(keys.refreshed().current.secret_key, "new");
+        assert!(has("new"));
     }
 }

@@ -1,4 +1,4 @@
-//! Why a request to S3 failed, and whether a retry may help.
+//! Why a request to a bucket failed, and whether a retry may help.
 
 use std::error::Error as StdError;
 use std::io;
@@ -46,7 +46,33 @@ pub(super) struct Failure {
 struct Document {
     code: String,
     message: String,
+    /// Google names the missing permission here.
+    details: String,
     error: Vec<Reason>,
+}
+
+/// The error of an OAuth token service.
+#[derive(Deserialize)]
+struct TokenError {
+    error: String,
+    #[serde(default)]
+    error_description: String,
+}
+
+impl Document {
+    fn parse(body: &[u8]) -> Self {
+        let mut document = match serde_json::from_slice(body) {
+            Ok(TokenError { error: code, error_description: message }) => {
+                Self { code, message, ..Self::default() }
+            }
+            Err(_) => quick_xml::de::from_reader(body).unwrap_or_default(),
+        };
+        // Azure appends an ID and the time, which would make each repetition a new error.
+        let message = &mut document.message;
+        let end = message.find("\nRequestId:").or_else(|| message.find("Trace ID:"));
+        message.truncate(end.unwrap_or(message.len()));
+        document
+    }
 }
 
 /// The other fields of an error are ignored, because they quote the signed request.
@@ -64,8 +90,7 @@ impl Failure {
 
     /// The failure that a response reports, if any. Its text omits the request's `secrets`.
     pub(super) fn of_response(status: StatusCode, body: &[u8], secrets: &[String]) -> Option<Self> {
-        let Document { code, message, error } =
-            quick_xml::de::from_reader(body).unwrap_or_default();
+        let Document { code, message, details, error } = Document::parse(body);
         let reasons = error.into_iter().chain([Reason { code, message }]);
         let reason =
             reasons.filter(|it| !it.code.is_empty()).min_by_key(|it| it.code == "NoSuchKey");
@@ -74,9 +99,9 @@ impl Failure {
         }
         let Reason { code, message } = reason.unwrap_or_default();
         let kind = match (status.as_u16(), code.as_str()) {
-            (_, "NoSuchKey") => Kind::Missing,
+            (_, "NoSuchKey" | "BlobNotFound") => Kind::Missing,
             (404, _) if body.is_empty() => Kind::Missing,
-            (_, "InvalidObjectState") => Kind::ColdStorage,
+            (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => Kind::ColdStorage,
             (408 | 429 | 500 | 502.., _) => Kind::Transient,
             (_, code) if TRANSIENT_CODES.contains(&code) => Kind::Transient,
             _ => Kind::Permanent,
@@ -84,7 +109,7 @@ impl Failure {
         let status = if status.is_success() { String::new() } else { status.to_string() };
         let mut parts = vec![status, code, message];
         parts.retain(|part| !part.is_empty());
-        Some(Self { kind, text: quote(&parts.join(": "), secrets) })
+        Some(Self { kind, text: quote(&format!("{} {details}", parts.join(": ")), secrets) })
     }
 
     /// A failure below HTTP.

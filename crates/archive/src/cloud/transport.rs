@@ -9,12 +9,12 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
-use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
-use reqwest::{Certificate, Method, Proxy, StatusCode};
+use object_store::{ClientOptions, RetryConfig};
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
+use reqwest::{Certificate, Method, Proxy, StatusCode, Url};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -23,11 +23,17 @@ use super::failure::{Failure, Kind, quote, root_cause};
 use crate::limits::{STALL, time_to_drain};
 use archiver::Fault;
 
+/// Requests are retried only briefly, because callers decide how long an outage may last.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Linux's default limit for a socket's send buffer.
 const SEND_BUFFER: usize = 4 << 20;
 /// Enough for the response to a bulk delete of 1,000 objects.
 const DOCUMENT_MAX: usize = 2 << 20;
+
+pub(super) fn retries() -> RetryConfig {
+    RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..Default::default() }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
@@ -59,8 +65,9 @@ impl Transport {
         }
         built.map(|http| Self { http, has_responded: Arc::default() }).map_err(|error| {
             Fault::Config(format!(
-                "cannot create the S3 client: {}; install the package ca-certificates, or set \
+                "cannot create the {} client: {}; install the package ca-certificates, or set \
                  AWS_CA_BUNDLE or backup.ca_bundle",
+                access.provider.name(),
                 root_cause(&error)
             ))
         })
@@ -153,10 +160,13 @@ impl HttpConnector for Transport {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // The other requests go to STS or to the metadata service.
-        let is_for_s3 = request.headers().contains_key("x-amz-content-sha256");
+        // The other requests go to a token service or to the metadata service.
+        let headers = request.headers();
+        let is_for_storage = headers.contains_key("x-amz-content-sha256")
+            || headers.contains_key("x-ms-version")
+            || headers.get(AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Bearer "));
         let response = self.exchange(request).await.map_err(|Failure { kind, text }| {
-            if is_for_s3 {
+            if is_for_storage {
                 return Failure { kind, text };
             }
             let kind = if kind == Kind::Transient { kind } else { Kind::Permanent };
@@ -168,13 +178,21 @@ impl HttpService for Transport {
 
 /// The request's signature and tokens.
 fn secrets(request: &HttpRequest) -> Vec<String> {
+    const HEADERS: [&str; 3] =
+        ["x-amz-security-token", "x-amz-s3session-token", "x-identity-header"];
+    const PARAMETERS: [&str; 4] = ["WebIdentityToken", "sig", "client_assertion", "client_secret"];
+
     let header = |name: &str| request.headers().get(name)?.to_str().ok();
-    let signature = header(AUTHORIZATION.as_str()).and_then(|it| it.rsplit("Signature=").next());
-    let mut parameters = request.uri().query().unwrap_or_default().split('&');
-    let identity = parameters.find_map(|it| it.strip_prefix("WebIdentityToken="));
-    let all =
-        [signature, identity, header("x-amz-security-token"), header("x-amz-s3session-token")];
-    all.into_iter().flatten().map(str::to_owned).collect()
+    let signature = header(AUTHORIZATION.as_str())
+        .and_then(|it| it.rsplit("Signature=").next()?.rsplit([' ', ':']).next());
+    let is_form = header(CONTENT_TYPE.as_str()) == Some("application/x-www-form-urlencoded");
+    let form = request.body().as_bytes().filter(|_| is_form).and_then(|it| str::from_utf8(it).ok());
+    let [query, form] = [request.uri().query(), form].map(Option::unwrap_or_default);
+    let decoder = Url::parse(&format!("data:?{query}&{form}"));
+    let parameters =
+        decoder.iter().flat_map(Url::query_pairs).filter(|(name, _)| PARAMETERS.contains(&&**name));
+    let headers = HEADERS.into_iter().filter_map(header).chain(signature).map(str::to_owned);
+    headers.chain(parameters.map(|(_, value)| value.trim().to_owned())).collect()
 }
 
 fn chunks(response: reqwest::Response) -> impl Stream<Item = Result<Bytes, Failure>> {

@@ -12,10 +12,18 @@ use reqwest::Url;
 use super::access::{Lookup, invalid};
 use archiver::Fault;
 
-/// Loopback, and the metadata services of EC2, ECS and EKS.
-const ALWAYS_DIRECT: &str = "localhost,127.0.0.0/8,::1,0.0.0.0,169.254.0.0/16,fd00:ec2::/32";
-/// The variables that move a metadata service to another address.
-const METADATA_URLS: [&str; 2] = ["AWS_METADATA_ENDPOINT", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
+/// Loopback, and the clouds' metadata services.
+const ALWAYS_DIRECT: &str =
+    "localhost,127.0.0.0/8,::1,0.0.0.0,169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
+/// The variables that move a metadata service to another address. Google's have no scheme.
+const METADATA_URLS: [&str; 6] = [
+    "AWS_METADATA_ENDPOINT",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "IDENTITY_ENDPOINT",
+    "GCE_METADATA_HOST",
+    "GCE_METADATA_ROOT",
+    "GCE_METADATA_IP",
+];
 
 #[derive(Clone)]
 pub(super) struct Proxies {
@@ -62,7 +70,7 @@ impl Proxies {
     pub(super) fn new(env: Lookup<'_>) -> Self {
         let either = |name: &str| env(&spelling(name, env));
         let metadata = METADATA_URLS.iter().filter_map(|name| {
-            let url = Url::parse(&env(name)?).ok()?;
+            let url = parse_address(&env(name)?)?;
             Some(url.host_str()?.trim_matches(['[', ']']).to_owned())
         });
         let direct: Vec<_> =
@@ -77,9 +85,7 @@ impl Proxies {
             _ => ("HTTP_PROXY", &self.http),
         };
         let Some(proxy) = proxy.as_ref().filter(|_| !self.is_direct(url)) else { return Ok(None) };
-        let scheme = if proxy.contains("://") { "" } else { "http://" };
-        let proxy = Url::parse(&format!("{scheme}{proxy}")).ok();
-        let proxy = proxy.filter(|it| matches!(it.scheme(), "http" | "https"));
+        let proxy = parse_address(proxy).filter(|it| matches!(it.scheme(), "http" | "https"));
         let why =
             || invalid(format!("invalid {name}: use a URL such as http://proxy.example:3128"));
         proxy.map(Some).ok_or_else(why)
@@ -91,6 +97,11 @@ impl Proxies {
         self.direct.split(',').any(|it| it.trim() == "*")
             || url.as_str().parse().is_ok_and(|uri| matcher.intercept(&uri).is_none())
     }
+}
+
+fn parse_address(text: &str) -> Option<Url> {
+    let scheme = if text.contains("://") { "" } else { "http://" };
+    Url::parse(&format!("{scheme}{text}")).ok()
 }
 
 pub(super) fn ip_address(url: &Url) -> Option<IpAddr> {
@@ -108,6 +119,7 @@ mod tests {
             ("HTTPS_PROXY", "http://secure.test:2"),
             ("NO_PROXY", no_proxy),
             ("AWS_METADATA_ENDPOINT", "http://metadata.test:3"),
+            ("GCE_METADATA_HOST", "google.test:4"),
         ];
         let env = |name: &str| Some(variables.iter().find(|(it, _)| *it == name)?.1.to_owned());
         Proxies::new(&env).route(&url.parse().unwrap()).unwrap().map(String::from)
@@ -126,7 +138,9 @@ mod tests {
     fn loopback_and_the_metadata_service_are_never_proxied() {
         let local = ["localhost", "b.localhost", "127.0.0.2:9", "[::1]"];
         let metadata = ["169.254.169.254", "169.254.170.2", "[fd00:ec2::23]", "metadata.test:3"];
-        for host in local.iter().chain(&metadata) {
+        for host in
+            local.iter().chain(&metadata).chain(&["metadata.google.internal", "google.test:4"])
+        {
             assert_eq!(route(&format!("http://{host}"), ""), None, "{host}");
         }
     }

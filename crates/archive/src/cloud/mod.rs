@@ -1,80 +1,47 @@
-//! Stores objects in an S3 bucket.
+//! Stores objects in S3, Azure Blob Storage or Google Cloud Storage.
 
 mod access;
+mod azure;
+mod connection;
 mod failure;
+mod google;
 mod keys;
+mod provider;
 mod proxy;
+mod s3;
 mod transport;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::limits::buffer_for;
 pub(crate) use access::{Access, Lookup, nonempty};
 use archiver::Fault;
 use archiver::inventory::Listed;
+use connection::Connection;
 use failure::{Failure, Kind, causes, root_cause};
-use keys::Keys;
+pub(crate) use provider::Provider;
 use proxy::ProxyUse;
-use transport::Transport;
+use transport::RETRY_TIMEOUT;
 
-/// Requests are retried only briefly, because callers decide how long an outage may last.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Uploads report their progress in steps of this size.
 const UPLOAD_STEP: usize = 64 << 10;
+const CONCURRENT_DELETES: usize = 16;
 
 /// The objects below one prefix of a bucket.
 #[derive(Clone, Debug)]
 pub(crate) struct Prefix {
-    client: AmazonS3,
-    transport: Transport,
-    keys: Option<Arc<Keys>>,
-    bucket: String,
+    connection: Arc<Connection>,
     prefix: Path,
-    proxy: Option<ProxyUse>,
 }
 
 impl Prefix {
     pub(crate) fn open(access: Access) -> Result<Self, Fault> {
-        let failed = |why| Fault::Config(format!("cannot create the S3 client: {why}"));
-        let transport = Transport::new(&access)?;
-        let keys = access.keys.map(Arc::new);
-        let mut builder = match keys.clone() {
-            Some(keys) => AmazonS3Builder::new().with_credentials(keys),
-            None => AmazonS3Builder::from_env(),
-        };
-        if let Some(endpoint) = access.endpoint {
-            builder = builder.with_endpoint(endpoint.as_str().trim_end_matches('/'));
-        }
-        let encryption =
-            [("server_side_encryption", access.encryption), ("sse_kms_key_id", access.kms_key)];
-        for (key, value) in encryption {
-            if let Some(value) = value {
-                builder = builder.with_config(key.parse().map_err(failed)?, value);
-            }
-        }
-        if access.sends_checksums {
-            // A bucket with Object Lock rejects uploads without a checksum.
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
-        }
-        let retry =
-            RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..Default::default() };
-        let client = builder
-            .with_bucket_name(&access.bucket)
-            .with_region(access.region)
-            .with_virtual_hosted_style_request(access.is_virtual_hosted)
-            .with_retry(retry)
-            .with_http_connector(transport.clone())
-            .build()
-            .map_err(failed)?;
-        let Access { bucket, prefix, proxy, .. } = access;
-        Ok(Self { client, transport, keys, bucket, prefix, proxy })
+        Ok(Self { prefix: access.prefix.clone(), connection: Arc::new(Connection::new(access)?) })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -87,7 +54,7 @@ impl Prefix {
 
     pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
         let steps = content.chunks(UPLOAD_STEP).map(|step| content.slice_ref(step));
-        let stored = self.client.put(&self.path(name), steps.collect()).await;
+        let stored = self.connection.client()?.store.put(&self.path(name), steps.collect()).await;
         stored.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
@@ -101,7 +68,7 @@ impl Prefix {
                 self.failed(&format!("read {name} from"), &error)
             }
         };
-        let found = self.client.get(&self.path(name)).await.map_err(failed)?;
+        let found = self.connection.client()?.store.get(&self.path(name)).await.map_err(failed)?;
         let mut content = buffer_for(name, found.meta.size)?;
         let mut chunks = found.into_stream();
         while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
@@ -117,14 +84,15 @@ impl Prefix {
         listed: &mut Vec<Listed>,
     ) -> Result<(), Fault> {
         let directory = self.path(directory);
+        let client = self.connection.client()?;
         let mut objects = match after {
-            Some(after) => self.client.list_with_offset(Some(&directory), &self.path(after)),
-            None => self.client.list(Some(&directory)),
+            Some(after) => client.store.list_with_offset(Some(&directory), &self.path(after)),
+            None => client.store.list(Some(&directory)),
         };
         while let Some(object) = objects.try_next().await.map_err(|it| self.failed("list", &it))? {
             let name: Path =
                 object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
-            // Not every service implements `start-after`.
+            // Not every service implements the offset.
             if name.as_ref() > after.unwrap_or_default() {
                 let stored_ms = object.last_modified.timestamp_millis().try_into().unwrap_or(0);
                 listed.push(Listed { name: name.into(), bytes: object.size, stored_ms });
@@ -134,18 +102,24 @@ impl Prefix {
     }
 
     pub(crate) fn has_responded(&self) -> bool {
-        self.transport.has_responded()
+        self.connection.transport.has_responded()
     }
 
     pub(crate) async fn children(&self) -> Result<Vec<String>, Fault> {
-        let found = self.client.list_with_delimiter(Some(&self.prefix)).await;
+        let found = self.connection.client()?.store.list_with_delimiter(Some(&self.prefix)).await;
         let prefixes = found.map_err(|error| self.failed("list", &error))?.common_prefixes;
         Ok(prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
     pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Fault> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let mut results = self.client.delete_stream(stream::iter(paths).boxed());
+        let client = self.connection.client()?;
+        let paths = stream::iter(names.iter().map(|name| self.path(name)).collect::<Vec<_>>());
+        let mut results = match &client.deleter {
+            Some(deleter) => {
+                paths.map(|it| deleter.delete(it)).buffered(CONCURRENT_DELETES).boxed()
+            }
+            None => client.store.delete_stream(paths.map(Ok).boxed()),
+        };
         while let Some(result) = results.next().await {
             if let Some(error) = result.err().filter(|it| classify(it).0 != Kind::Missing) {
                 return Err(self.failed("delete from", &error));
@@ -156,14 +130,19 @@ impl Prefix {
 
     fn failed(&self, verb: &str, error: &object_store::Error) -> Fault {
         let (kind, why) = classify(error);
-        let request = format!("{verb} s3://{}/{}", self.bucket, self.prefix);
-        let why = match &self.proxy {
+        let access = &self.connection.access;
+        let mut request = format!("{verb} {}/{}", access.root, self.prefix);
+        if access.provider != Provider::S3 {
+            // This reveals a URL that lacks the account, and an endpoint that was meant for S3.
+            request += &format!(" at {}", access.endpoint());
+        }
+        let why = match &access.proxy {
             Some(ProxyUse { origin, advice }) => {
                 format!("cannot {request} through the proxy {origin}: {why} ({advice})")
             }
             None => format!("cannot {request}: {why}"),
         };
-        let has_new_keys = self.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
+        let has_new_keys = access.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
         if kind == Kind::Transient || has_new_keys {
             Fault::Unavailable(why)
         } else {
@@ -175,7 +154,7 @@ impl Prefix {
 fn classify(error: &object_store::Error) -> (Kind, String) {
     match causes(error).find_map(|it| it.downcast_ref::<Failure>()) {
         Some(failure) => (failure.kind, failure.text.clone()),
-        // The response was not what S3 sends.
+        // The response was not what the provider sends.
         None => (Kind::Permanent, format!("unexpected response: {}", root_cause(error))),
     }
 }
