@@ -23,6 +23,7 @@ pub mod mmapctl;
 mod node_files;
 mod notify;
 mod open_files;
+mod pid_one;
 mod platform;
 mod preflight;
 mod private;
@@ -35,6 +36,7 @@ mod startup;
 mod token;
 mod trim;
 mod verify;
+mod workers;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -214,6 +216,10 @@ fn why_hidden(arg: &str) -> Option<&'static str> {
 }
 
 fn dispatch(args: &Args) -> Result<Exit, Fatal> {
+    if pid_one::is_this_process() {
+        pid_one::watch()
+            .map_err(|error| Fatal::failure(format!("cannot install signal handlers: {error}")))?;
+    }
     match &args.command {
         Some(Command::Init(args)) => start(managed::init(args)?),
         Some(Command::Join(args)) => start(managed::join(args)?),

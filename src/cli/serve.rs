@@ -30,7 +30,7 @@ use super::exit::Fatal;
 use super::notify::notify;
 use super::reload::Reloader;
 use super::startup::{Started, Starter};
-use super::{open_files, preflight, private, trim};
+use super::{open_files, pid_one, preflight, private, trim};
 use crate::auth::Port;
 use crate::config::{Config, Format, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
@@ -69,7 +69,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     super::memory::log_lowered(&as_loaded, &config, &resources.memory);
     open_files::limit_connections(&mut config)?;
     let workers = match config.http.workers {
-        0 => std::thread::available_parallelism().map_or(2, usize::from),
+        0 => super::workers::within(config.limits.memory),
         workers => workers,
     };
     let runtime = start_threads("clients", workers)?;
@@ -81,6 +81,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     resources.audit.finish();
     match outcome? {
         Stop::Signal => Ok(()),
+        Stop::Restart if pid_one::has_signal() => Ok(()),
         Stop::Restart => Err(restart()),
     }
 }
@@ -192,6 +193,7 @@ async fn run(
         version = metrics::VERSION,
         "serving"
     );
+    pid_one::end_startup();
     notify("READY=1");
     let cause = tokio::select! {
         () = signals.stop(sources, &config) => Stop::Signal,
@@ -366,8 +368,9 @@ impl Signals {
     async fn stop(&mut self, sources: &Sources, config: &Config) {
         loop {
             tokio::select! {
-                _ = self.terminate.recv() => return,
-                _ = self.interrupt.recv() => return,
+                () = pid_one::next_signal() => return,
+                _ = self.terminate.recv(), if !pid_one::is_this_process() => return,
+                _ = self.interrupt.recv(), if !pid_one::is_this_process() => return,
                 _ = self.hang_up.recv() => self.reloader.reload(sources, config),
                 () = self.reloader.due() => self.reloader.look(sources, config),
             }

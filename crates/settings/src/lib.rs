@@ -650,8 +650,9 @@ pub struct Http {
     /// Grace period for in-flight requests after SIGTERM.
     #[serde(with = "units::duration")]
     pub drain_timeout: Duration,
-    /// Number of threads that serve clients, at most 1024. `0`: one per CPU.
+    /// Threads that serve clients, at most 1024. `0`: one per CPU, memory permitting.
     ///
+    /// Beyond two, the default is at most one per 128 MiB of `limits.memory`.
     /// Traffic between nodes has two dedicated threads.
     #[serde(deserialize_with = "spelling::number")]
     pub workers: usize,
