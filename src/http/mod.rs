@@ -68,6 +68,7 @@ pub async fn serve_apart(
     let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));
     let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
     let restore_task = tasks::spawn(service::events::record_restore(context.clone()));
+    let reachability_task = tasks::spawn(service::reachability::wait(context.clone()));
     let health_task = tasks::spawn(service::health::watch(context.clone()));
     let graceful =
         accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
@@ -77,6 +78,7 @@ pub async fn serve_apart(
     settings_task.abort();
     publish_task.abort();
     restore_task.abort();
+    reachability_task.abort();
     health_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.

@@ -44,6 +44,7 @@ mod memory;
 mod net;
 mod outdated;
 mod overview;
+mod pods;
 mod readers;
 mod remedies;
 mod required_auth;

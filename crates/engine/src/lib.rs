@@ -20,6 +20,7 @@ mod membership;
 mod messages;
 mod open;
 mod processes;
+pub mod reachability;
 pub mod recovery_source;
 mod renewals;
 mod retries;

@@ -51,6 +51,7 @@ pub struct Shared {
     pub(crate) origins: Origins,
     pub(crate) administrator_obstacle: Obstacle,
     pub(crate) admission_obstacle: Obstacle,
+    pub(crate) reachability_obstacle: Obstacle,
     pub(crate) disagreements: Disagreements,
     pub certificates: Tls,
     pub(crate) client_certificates: Tls,
@@ -87,6 +88,7 @@ impl RequestContext {
             origins,
             administrator_obstacle,
             admission_obstacle,
+            reachability_obstacle,
             admin_secrets: _,
         } = resources;
         let shared = Shared {
@@ -97,6 +99,7 @@ impl RequestContext {
             origins,
             administrator_obstacle,
             admission_obstacle,
+            reachability_obstacle,
             disagreements: Disagreements::default(),
             certificates,
             client_certificates,

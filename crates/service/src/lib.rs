@@ -39,6 +39,7 @@ mod pinned_view;
 mod quota_error;
 pub mod quotas;
 pub mod rates;
+pub mod reachability;
 pub mod reads;
 mod resources;
 mod response_size;

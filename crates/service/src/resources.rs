@@ -1,5 +1,6 @@
 //! The live objects that startup builds from the settings. [`Config`] itself is plain data.
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
@@ -31,6 +32,8 @@ pub struct Resources {
     pub administrator_obstacle: Obstacle,
     /// Why the cluster does not admit this node, with automatic membership.
     pub admission_obstacle: Obstacle,
+    /// Which voter may still have an old address for this node.
+    pub reachability_obstacle: Obstacle,
 }
 
 impl Resources {
@@ -52,8 +55,19 @@ impl Resources {
                     .then(|| "the administrator is not stored yet".into()),
             ))),
             admission_obstacle: Obstacle::default(),
+            reachability_obstacle: Obstacle(Arc::new(Mutex::new(
+                may_have_moved(config).then(|| "checking that the voters reach this node".into()),
+            ))),
         }
     }
+}
+
+/// Whether an orchestrator may have given the node's host name a new address.
+fn may_have_moved(config: &Config) -> bool {
+    let host =
+        config.node.advertise.split_once("://").and_then(|(_, it)| it.split([':', '/']).next());
+    let is_name = host.is_some_and(|it| !it.starts_with('[') && it.parse::<Ipv4Addr>().is_err());
+    config.cluster.automatic && is_name
 }
 
 /// A reason why the node is not ready, which a background task maintains.

@@ -29,6 +29,7 @@ mod ready;
 mod renewals;
 mod repairs;
 mod replaced;
+mod rollouts;
 mod rot;
 mod scripted;
 mod seeds;

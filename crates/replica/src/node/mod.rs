@@ -31,6 +31,7 @@ use tokio::sync::{self, mpsc};
 pub use clock::wall_ms;
 use engine::AccountsMirror;
 pub use engine::data_dir::{DataDir, Marker};
+pub use engine::reachability;
 pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,

@@ -82,6 +82,9 @@ parameters! {
 ///
 /// A node is ready if it has applied what its leader had committed, its own reads succeed, and it is
 /// not shutting down. With `role=leader` it must also be the leader, for proxies that look for it.
+///
+/// With `cluster.automatic` and a host name, a starting follower also waits up to 45 s until all
+/// voters reach it, because their DNS caches may have its old address.
 #[utoipa::path(
     get, path = "/readyz", operation_id = "readyz", tag = "operations",
     params(
@@ -113,7 +116,9 @@ pub(crate) async fn readyz(
         admission::check_cluster(&context).and_then(|()| admission::check_available(&context))?;
         "[+] not draining\n".to_owned()
     } else {
-        cluster::readiness(&context, wants_leader)?
+        let checks = cluster::readiness(&context, wants_leader)?;
+        service::reachability::check(&context)?;
+        checks
     };
     Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
 }

@@ -19,13 +19,14 @@ use mmapd_http::request::{extract, json_body};
 use replica::node::{
     CLUSTER, FORWARDED_MAX, PROCESS, PeerError, STRANGER, Sender, refusal_headers, refusal_in,
 };
-use service::{RequestContext, admission};
+use service::{ApiError, RequestContext, admission};
 
 pub(crate) fn routes() -> Vec<Declared> {
     let all = [
         routes!(append),
         routes!(vote),
         routes!(process),
+        routes!(reach),
         routes!(snapshot),
         routes!(propose),
         routes!(handover),
@@ -128,6 +129,39 @@ pub(crate) async fn backup_probe(
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
     service::backup_probe::join(&context, json_body::json(&body)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+parameters! {
+    ReachParameters {
+        /// the node that should receive this request
+        from: Option<u64>,
+        /// the member to contact
+        to: Option<u64>,
+    }
+}
+
+/// Test the connection to a member
+///
+/// A starting node asks whether the voters reach it, before it reports that it is ready.
+#[utoipa::path(
+    get, path = "/v1/raft/reach", operation_id = "raftReach", tag = "raft (internal)",
+    params(ReachParameters),
+    responses(
+        (status = 204, description = "the member responds at its URL"),
+        (status = 422, description = "`unprocessable`: it does not, or this is another node"),
+    ),
+)]
+pub(crate) async fn reach(
+    context: RequestContext,
+    request: Request,
+) -> Result<StatusCode, HttpError> {
+    context.allow_peer()?;
+    let ReachParameters { from: Some(from), to: Some(to) } = query(request.uri())? else {
+        let why = "the query parameters \"from\" and \"to\" are required";
+        return Err(ApiError::BadRequest(why.into()).into());
+    };
+    service::reachability::confirm(&context, from, to).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
