@@ -69,7 +69,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     super::memory::log_lowered(&as_loaded, &config, &resources.memory);
     open_files::limit_connections(&mut config)?;
     let workers = match config.http.workers {
-        0 => super::workers::within(config.limits.memory),
+        0 => super::workers::within(config.available_memory()),
         workers => workers,
     };
     let runtime = start_threads("clients", workers)?;
