@@ -27,17 +27,19 @@ groups:
           description: No scraped node reports an unreachable peer. Check the scrape error, token and CA.
           runbook: docs/runbook.md#mmapdscrapefailed
 
+      # With service discovery, a member without an address is no target, such as a Pending pod.
       - alert: MmapdMemberDown
         expr: >-
           up{job="mmapd"} == 0
           and on (cluster) max by (cluster) (mmapd_alarm{job="mmapd", alarm="peer-silent"}) == 1
+          or on (cluster) max by (cluster) (mmapd_alarm{job="mmapd", alarm="peer-silent"}) == 1
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} appears to be down"
+          summary: '{{ or $labels.instance "A member" }} of {{ $labels.cluster }} appears to be down'
           description: >-
-            Its scrape fails, and the cluster reports an unreachable member. Check the node's log and exit
-            code. A restart does not fix 65, 77 or 78.
+            The cluster reports an unreachable member, which `mmapctl health` names. Check the node's log and exit
+            code, or why its pod is Pending. A restart does not fix 65, 77 or 78.
           runbook: docs/runbook.md#mmapdmemberdown
 
       - alert: MmapdNoMajority

@@ -72,6 +72,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="MmapdMemberDown", cluster="a", instance="1"}', value: 1}
 
+  - name: a member that is no longer a target is down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '1x5 stale'}
+      - {series: 'up{job="mmapd", cluster="a", instance="2"}', values: '1x15'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="peer-silent"}', values: '0x5 1x10'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="MmapdMemberDown", cluster="a"}', value: 1}
+
   # Two of three in a, one of three in b.
   - name: MmapdNoMajority
     interval: 1m

@@ -132,6 +132,7 @@ def check_other_values(mmapd: Path) -> None:
     assert dashboard == (ROOT / "deploy/grafana/mmapd.json").read_text()
     rules = objects["PrometheusRule", "shop-mmapd"]["spec"]
     assert all('cluster="apps/shop-mmapd"' in rule["expr"] for group in rules["groups"] for rule in group["rules"])
+    assert all(rule["labels"]["namespace"] == "apps" for group in rules["groups"] for rule in group["rules"])
     run("promtool", "check", "rules", "/dev/stdin", typed=json.dumps(rules))
 
     assert not config["auth"]["optional"]

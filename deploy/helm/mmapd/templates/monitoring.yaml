@@ -49,6 +49,8 @@ spec:
 
 {{- if .Values.monitoring.alerts }}
 {{- $selector := printf `job="mmapd", cluster=%q` (include "mmapd.cluster" .) }}
+{{- /* Aggregations drop the namespace, by which an AlertmanagerConfig selects its alerts. */}}
+{{- $labels := printf "labels: {namespace: %q, " .Release.Namespace }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -58,7 +60,7 @@ metadata:
     {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 # Limited to this release, so that several releases raise no duplicates.
 spec:
-  {{- .Files.Get "files/alerts.yml" | replace `job="mmapd"` $selector | nindent 2 }}
+  {{- .Files.Get "files/alerts.yml" | replace `job="mmapd"` $selector | replace "labels: {" $labels | nindent 2 }}
 {{- end }}
 
 {{- if .Values.monitoring.dashboard }}
