@@ -10,7 +10,7 @@
 name: mmapd
 
 x-node: &node
-  image: mmapd
+  # No `image`: concurrent builds of one tag can fail with containerd's image store.
   build:
     context: ..
     dockerfile: deploy/Dockerfile
