@@ -23,6 +23,8 @@ from tests.support.commands import ROOT, run
 # Helm cannot read files outside of a chart.
 COPIES = {"files/alerts.yml": "deploy/prometheus/alerts.yml", "files/mmapd.json": "deploy/grafana/mmapd.json"}
 MONITORING = {"serviceMonitor": True, "alerts": True, "dashboard": True, "labels": {"release": "prometheus"}}
+ZONE = {"topologyKey": "topology.kubernetes.io/zone"}
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 EVERYTHING = {
     "replicas": 5, "listenAddress": "::", "antiAffinity": "required", "monitoring": MONITORING,
     "image": {"repository": "registry.example/mmapd", "tag": "1", "pullSecrets": ["registry"]},
@@ -32,7 +34,13 @@ EVERYTHING = {
                  "cluster": {"name": 'a "b" <c> \\ {{ d }} $(MMAPD_NODE__ID)'}},
     "etcd": {"service": "password"}, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}},
     "nodeSelector": {"disk": "ssd"}, "tolerations": [{"key": "store", "operator": "Exists"}],
-    "podLabels": {"team": "a"}, "podAnnotations": {"a": "b"}, "extraEnv": [{"name": "NO_PROXY", "value": ".svc"}],
+    "podLabels": {"team": "a"}, "podAnnotations": {"a": "b"}, "extraEnv": [{"name": "MMAPD_CACERT", "value": "/own"}],
+    "commonLabels": {"cost": "1", "release": "common", "app.kubernetes.io/name": "other"},
+    "jobs": {"podLabels": {"team": "jobs"}}, "initContainers": [{"name": "first", "image": "first"}],
+    "serviceAccountName": "kv", "serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": "a"}},
+    "affinity": {"podAntiAffinity": {REQUIRED: [ZONE]}, "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{}]}}},
+    "topologySpreadConstraints": [ZONE | {"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}],
+    "networkPolicy": {"extraIngress": [{"ports": [{"port": 15008}]}]},
     "extraVolumes": [{"name": "audit", "emptyDir": {}}], "extraVolumeMounts": [{"name": "audit", "mountPath": "/audit"}],
 }
 # Values, and a part of the message that rejects them.
@@ -48,6 +56,7 @@ INVALID: list[tuple[object, str]] = [
     ({"auth": {"existingSecret": "own"}, "etcd": {"rootPassword": "secret"}}, "replaces etcd.rootPassword"),
     ({"etcd": {"rootPassword": "secret"}}, "needs etcd.service=password"),
     ({"fullnameOverride": "shop-etcd", "etcd": {"service": "open"}}, "change etcd.serviceName"),
+    ({"serviceAccount": {"annotations": {"a": "b"}}}, "needs serviceAccount.create"),
 ]
 Objects = dict[tuple[str, str], Any]
 
@@ -145,6 +154,34 @@ def check_other_values(mmapd: Path) -> None:
     assert render(own) == render(own)
 
 
+def check_platform_values() -> None:
+    objects = render(EVERYTHING | {"tls": {"certManager": {"enabled": True}}})
+    members = objects["StatefulSet", "shop-mmapd"]["spec"]
+    pod = members["template"]["spec"]
+    jobs = [one["spec"]["template"] for (kind, _), one in objects.items() if kind == "Job"]
+    for one in *objects.values(), *jobs, members["template"]:
+        assert one["metadata"]["labels"].items() >= {"cost": "1", "app.kubernetes.io/name": "mmapd"}.items(), one
+    assert "cost" not in json.dumps([members["selector"], members["volumeClaimTemplates"]])
+    assert pod["serviceAccountName"] == "kv" and objects["ServiceAccount", "kv"]["metadata"]["annotations"]
+    assert len(pod["affinity"]["podAntiAffinity"][REQUIRED]) == 2 and pod["affinity"]["nodeAffinity"]
+    assert pod["topologySpreadConstraints"][0]["labelSelector"] == members["selector"]
+    assert [one["value"] for one in pod["containers"][0]["env"] if one["name"] == "MMAPD_CACERT"] == ["/own"]
+    for job in jobs:
+        assert job["spec"]["affinity"].keys() == {"nodeAffinity"} and "serviceAccountName" not in job["spec"]
+        assert job["metadata"]["labels"]["team"] == "jobs"
+    assert {"ports": [{"port": 15008}]} in objects["NetworkPolicy", "shop-mmapd"]["spec"]["ingress"]
+    assert objects["Service", "shop-mmapd-client"]["spec"]["sessionAffinity"] == "None"
+    certificate = objects["Certificate", "shop-mmapd"]["spec"]
+    assert certificate["commonName"] in certificate["dnsNames"]
+
+    monitor = objects["ServiceMonitor", "shop-mmapd"]
+    assert monitor["metadata"]["labels"]["release"] == "prometheus"
+    selector = monitor["spec"]["selector"]["matchLabels"].items()
+    by_argo = {"app.kubernetes.io/instance": "application"}
+    assert [name for (kind, name), one in objects.items()
+            if kind == "Service" and selector <= (one["metadata"]["labels"] | by_argo).items()] == ["shop-mmapd"]
+
+
 def check_image_registry() -> None:
     for repository, path in ("mmapd", "mmapd"), ("team/mmapd", "team/mmapd"), ("registry.example:5000/a/b", "a/b"):
         objects = render({"global": {"imageRegistry": "mirror.example"}, "image": {"repository": repository, "tag": "1"}})
@@ -208,6 +245,7 @@ def main() -> None:
     check_files()
     check_defaults(mmapd)
     check_other_values(mmapd)
+    check_platform_values()
     check_image_registry()
     check_loopback_names()
     check_quorum_guard()

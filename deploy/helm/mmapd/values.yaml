@@ -76,6 +76,8 @@ etcd:
 
 service:
   type: ClusterIP
+  # ClientIP keeps a dashboard on one node. That is the default, except for a LoadBalancer, because AWS needs None.
+  sessionAffinity: ""
   annotations: {}
 
 networkPolicy:
@@ -86,6 +88,8 @@ networkPolicy:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
       podSelector:
         matchLabels: {app.kubernetes.io/name: prometheus}
+  # Further ingress rules, such as for a service mesh's port: [{ports: [{port: 15008}]}]
+  extraIngress: []
 
 monitoring:
   # A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
@@ -101,12 +105,33 @@ monitoring:
 
 # `required` never puts two members on one machine. Use it in production.
 antiAffinity: preferred
+# Added to the terms of antiAffinity. Jobs get only nodeAffinity.
+affinity: {}
+# labelSelector defaults to the members. For example:
+#   [{topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: DoNotSchedule}]
+topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+
+# An existing service account, or the name of the one to create.
 serviceAccountName: ""
+serviceAccount:
+  # Create one for the members.
+  create: false
+  # For a cloud identity, such as eks.amazonaws.com/role-arn. Backups use it with
+  # settings.backup.instance_credentials=true. Azure also needs the pod label azure.workload.identity/use.
+  annotations: {}
+
+# For all objects and pods, but not for selectors and volume claims, which cannot change.
+commonLabels: {}
 podLabels: {}
 podAnnotations: {}
+# Overrides for the pods of Jobs and `helm test`, which never finish beside a proxy.
+# For example: {podLabels: {sidecar.istio.io/inject: "false"}}
+jobs:
+  podLabels: {}
+  podAnnotations: {}
 
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
@@ -121,6 +146,8 @@ podSecurityContext:
 extraVolumes: []
 extraVolumeMounts: []
 extraEnv: []
+# These can mount extraVolumes, and the volume `data`.
+initContainers: []
 
 # Use "::" on IPv6 clusters.
 listenAddress: 0.0.0.0

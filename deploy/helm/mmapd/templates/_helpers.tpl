@@ -1,3 +1,5 @@
+{{/* `helm upgrade --reuse-values` ignores new defaults, so every value that 0.4.0 lacks may be nil. */}}
+
 {{/* At most 52 characters, because Kubernetes appends a hash to a StatefulSet's name in a label. */}}
 {{- define "mmapd.name" -}}
 {{- $default := ternary .Release.Name (printf "%s-mmapd" .Release.Name) (contains "mmapd" .Release.Name) -}}
@@ -52,10 +54,23 @@ app.kubernetes.io/component: member
 {{- end }}
 
 {{- define "mmapd.metadata" -}}
-namespace: {{ .Release.Namespace | quote }}
-labels:
-  {{- include "mmapd.labels" . | nindent 2 }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{ include "mmapd.metadataWith" (dict "root" .) }}
+{{- end }}
+
+{{/* Takes the `root` context, and optionally further `labels` and another `namespace`. */}}
+{{- define "mmapd.metadataWith" -}}
+{{- $own := set (include "mmapd.labels" .root | fromYaml) "app.kubernetes.io/managed-by" .root.Release.Service -}}
+namespace: {{ .namespace | default .root.Release.Namespace | quote }}
+labels: {{ merge dict (.labels | default dict) $own (.root.Values.commonLabels | default dict) | toJson }}
+{{- end }}
+
+{{/* The members' service account. */}}
+{{- define "mmapd.serviceAccount" -}}
+{{- if .Values.serviceAccountName -}}
+{{ .Values.serviceAccountName }}
+{{- else if (.Values.serviceAccount).create -}}
+{{ include "mmapd.name" . }}
+{{- end -}}
 {{- end }}
 
 {{/* The certificate's `dns` names and `ips`, as JSON. */}}
@@ -94,7 +109,7 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
-{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
+{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{ toJson . }}
 {{- end }}
@@ -116,10 +131,11 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{- define "mmapd.mmapctlLabels" -}}
-{{ include "mmapd.labels" . }}
-app.kubernetes.io/component: mmapctl
-mmapd-client: "true"
+{{/* The labels and annotations of a pod that runs mmapctl. */}}
+{{- define "mmapd.mmapctlMetadata" -}}
+{{- $own := merge (dict "app.kubernetes.io/component" "mmapctl" "mmapd-client" "true") (include "mmapd.labels" . | fromYaml) -}}
+labels: {{ merge $own ((.Values.jobs).podLabels | default dict) .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
+annotations: {{ merge dict ((.Values.jobs).podAnnotations | default dict) .Values.podAnnotations | toJson }}
 {{- end }}
 
 {{/* A pod's spec that runs mmapctl as the administrator. Takes the `root` context, `hosts` and `arguments`. */}}
@@ -129,6 +145,14 @@ mmapd-client: "true"
 {{- with .root -}}
 restartPolicy: Never
 {{ include "mmapd.pod" . }}
+{{- /* A hook may run before the chart has created its service account. */}}
+{{- if and .Values.serviceAccountName (not (.Values.serviceAccount).create) }}
+serviceAccountName: {{ quote .Values.serviceAccountName }}
+{{- end }}
+{{- /* The members' anti-affinity could leave no machine for this pod. */}}
+{{- with (.Values.affinity).nodeAffinity }}
+affinity: {nodeAffinity: {{ toJson . }}}
+{{- end }}
 containers:
   - name: mmapctl
     {{- include "mmapd.container" . | nindent 4 }}

@@ -10,8 +10,10 @@
 {{- $checksums := dict -}}
 {{- /* A restart makes a new password work when the upgrade ends. The checksum is too short to identify it. */ -}}
 {{- with .Values.etcd.rootPassword }}{{ $_ := set $checksums "checksum/password" (sha256sum . | trunc 4) }}{{ end -}}
+{{- /* Clouds inject an identity when a pod is created. */ -}}
+{{- with (.Values.serviceAccount).annotations }}{{ $_ := set $checksums "checksum/identity" (toJson . | sha256sum) }}{{ end -}}
 metadata:
-  labels: {{ merge (include "mmapd.memberLabels" . | fromYaml) .Values.podLabels | toJson }}
+  labels: {{ merge (include "mmapd.memberLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
   {{- with merge $checksums .Values.podAnnotations }}
   annotations: {{ toJson . }}
   {{- end }}
@@ -19,18 +21,13 @@ spec:
   {{- include "mmapd.pod" . | nindent 2 }}
   # preStop, then http.drain_timeout (10 s), then the last backup and the sync of the files.
   terminationGracePeriodSeconds: 60
-  affinity:
-    podAntiAffinity:
-      {{- $members := dict "matchLabels" (include "mmapd.memberLabels" . | fromYaml) | toJson }}
-      {{- if eq .Values.antiAffinity "required" }}
-      requiredDuringSchedulingIgnoredDuringExecution:
-        - {topologyKey: kubernetes.io/hostname, labelSelector: {{ $members }}}
-      {{- end }}
-      preferredDuringSchedulingIgnoredDuringExecution:
-        {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-        - weight: 100
-          podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {{ $members }}}
-        {{- end }}
+  {{- with include "mmapd.serviceAccount" . }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  {{- include "mmapd.placement" . | nindent 2 }}
+  {{- with .Values.initContainers }}
+  initContainers: {{ toJson . }}
+  {{- end }}
   containers:
     - name: mmapd
       {{- include "mmapd.container" . | nindent 6 }}
@@ -43,6 +40,7 @@ spec:
         - name: MMAPD_CLIENTS__ADVERTISE
           value: {{ printf (ternary "http://%s:2379" "https://%s:3001" $hasEtcd) $host | quote }}
         {{- include "mmapd.settings" . | trim | nindent 8 }}
+        {{- include "mmapd.execVariables" (dict "root" . "host" $host) | trim | nindent 8 }}
         {{- range .Values.extraEnv }}
         - {{ toJson . }}
         {{- end }}
@@ -91,4 +89,51 @@ spec:
     {{- range .Values.extraVolumes }}
     - {{ toJson . }}
     {{- end }}
+{{- end }}
+
+{{/* The members' affinity and topology spread. The user's terms are added to those of `antiAffinity`. */}}
+{{- define "mmapd.placement" -}}
+{{- $members := dict "matchLabels" (include "mmapd.memberLabels" . | fromYaml) -}}
+{{- $affinity := .Values.affinity | default dict -}}
+{{- $required := ($affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution | default list -}}
+{{- if eq .Values.antiAffinity "required" -}}
+  {{- $required = append $required (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members) -}}
+{{- end -}}
+affinity:
+  {{- range $kind, $terms := omit $affinity "podAntiAffinity" }}
+  {{ $kind }}: {{ toJson $terms }}
+  {{- end }}
+  podAntiAffinity:
+    {{- with $required }}
+    requiredDuringSchedulingIgnoredDuringExecution: {{ toJson . }}
+    {{- end }}
+    preferredDuringSchedulingIgnoredDuringExecution:
+      {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+      - weight: 100
+        podAffinityTerm: {topologyKey: {{ . }}, labelSelector: {{ toJson $members }}}
+      {{- end }}
+      {{- range ($affinity.podAntiAffinity).preferredDuringSchedulingIgnoredDuringExecution }}
+      - {{ toJson . }}
+      {{- end }}
+{{- with .Values.topologySpreadConstraints }}
+topologySpreadConstraints:
+  {{- range . }}
+  - {{ set (deepCopy .) "labelSelector" (.labelSelector | default $members) | toJson }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The variables for `kubectl exec POD -- mmapctl`. Takes the `root` context and the pod's `host`. */}}
+{{- define "mmapd.execVariables" -}}
+{{- $values := .root.Values -}}
+{{- /* localhost works without DNS, but not every certificate has that name. */ -}}
+{{- $isLocal := and (not $values.tls.existingSecret) (has "localhost" (include "mmapd.certificateNames" .root | fromJson).dns) -}}
+{{- $env := dict "MMAPD_ENDPOINTS" (printf "https://%s:3001" (ternary "localhost" .host $isLocal))
+  "MMAPD_CACERT" "/etc/mmapd/tls/ca.crt" -}}
+{{- if ne $values.etcd.service "open" }}{{ $_ := set $env "MMAPD_TOKEN_FILE" "/etc/mmapd/auth/token" }}{{ end -}}
+{{- /* Server-side apply rejects duplicates. */ -}}
+{{- range $values.extraEnv }}{{ $_ := unset $env .name }}{{ end -}}
+{{- range $name, $value := $env }}
+- {name: {{ $name }}, value: {{ quote $value }}}
+{{- end }}
 {{- end }}

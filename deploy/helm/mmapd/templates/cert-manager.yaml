@@ -11,7 +11,9 @@ metadata:
   {{- include "mmapd.metadata" . | nindent 2 }}
 spec:
   secretName: {{ include "mmapd.tlsSecret" . }}
-  commonName: mmapd member
+  {{- /* Vault demands a host name, and X.509 at most 64 characters. */}}
+  {{- $domain := include "mmapd.domain" . }}
+  commonName: {{ ternary $domain (printf "%s-client" $name) (le (len $domain) 64) }}
   dnsNames: {{ toJson $names.dns }}
   {{- with $names.ips }}
   ipAddresses: {{ toJson . }}

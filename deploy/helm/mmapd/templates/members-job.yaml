@@ -30,9 +30,6 @@ spec:
   activeDeadlineSeconds: 240
   template:
     metadata:
-      labels: {{ merge (include "mmapd.mmapctlLabels" . | fromYaml) .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      {{- include "mmapd.mmapctlMetadata" . | nindent 6 }}
     spec:
       {{- include "mmapd.mmapctl" (dict "root" . "hosts" $hosts "arguments" $arguments) | nindent 6 }}

@@ -22,12 +22,11 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}
-  {{- include "mmapd.metadata" . | nindent 2 }}
-    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- include "mmapd.metadataWith" (dict "root" . "labels" .Values.monitoring.labels) | nindent 2 }}
 spec:
+  # Argo CD may overwrite the Service's label app.kubernetes.io/instance.
   selector:
-    matchLabels:
-      {{- include "mmapd.memberLabels" . | nindent 6 }}
+    matchLabels: {mmapd-members: {{ quote $name }}}
   endpoints:
     - port: https
       scheme: https
@@ -56,8 +55,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
-  {{- include "mmapd.metadata" . | nindent 2 }}
-    {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- include "mmapd.metadataWith" (dict "root" . "labels" .Values.monitoring.labels) | nindent 2 }}
 # Limited to this release, so that several releases raise no duplicates.
 spec:
   {{- .Files.Get "files/alerts.yml" | replace `job="mmapd"` $selector | replace "labels: {" $labels | nindent 2 }}
@@ -69,8 +67,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-dashboard
-  {{- include "mmapd.metadata" . | nindent 2 }}
-    {{- with .Values.monitoring.dashboardLabels }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- include "mmapd.metadataWith" (dict "root" . "labels" .Values.monitoring.dashboardLabels) | nindent 2 }}
 data:
   mmapd.json: {{ .Files.Get "files/mmapd.json" | toJson }}
 {{- end }}

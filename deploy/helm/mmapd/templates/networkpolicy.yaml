@@ -28,4 +28,7 @@ spec:
         - {{ toJson . }}
         {{- end }}
     {{- end }}
+    {{- range .Values.networkPolicy.extraIngress }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end }}

@@ -4,8 +4,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
-  {{- include "mmapd.metadata" . | nindent 2 }}
-    app.kubernetes.io/component: member
+  {{- $labels := dict "app.kubernetes.io/component" "member" "mmapd-members" $name }}
+  {{- include "mmapd.metadataWith" (dict "root" . "labels" $labels) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -26,7 +26,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  sessionAffinity: ClientIP
+  sessionAffinity: {{ .Values.service.sessionAffinity | default (ternary "None" "ClientIP" (eq .Values.service.type "LoadBalancer")) }}
   selector:
     {{- include "mmapd.memberLabels" . | nindent 4 }}
   ports:
