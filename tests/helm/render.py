@@ -124,7 +124,7 @@ def check_defaults(mmapd: Path) -> None:
     policy = objects["NetworkPolicy", "shop-mmapd"]["spec"]
     allowed = {rule["ports"][0]["port"]: rule["from"] for rule in policy["ingress"]}
     assert policy["podSelector"] == members and allowed["peers"] == [{"podSelector": members}]
-    for hook in objects["Job", "shop-mmapd-members"]["spec"]["template"], objects["Pod", "shop-mmapd-health"]:
+    for hook in objects["Job", "shop-mmapd-rollback"]["spec"]["template"], objects["Pod", "shop-mmapd-health"]:
         labels = hook["metadata"]["labels"].items()
         assert allowed["https"][0]["podSelector"]["matchLabels"].items() <= labels
         assert not members["matchLabels"].items() <= labels
@@ -186,7 +186,7 @@ def check_image_registry() -> None:
     for repository, path in ("mmapd", "mmapd"), ("team/mmapd", "team/mmapd"), ("registry.example:5000/a/b", "a/b"):
         objects = render({"global": {"imageRegistry": "mirror.example"}, "image": {"repository": repository, "tag": "1"}})
         pods = [objects["StatefulSet", "shop-mmapd"]["spec"]["template"], objects["Pod", "shop-mmapd-health"],
-                objects["Job", "shop-mmapd-members"]["spec"]["template"]]
+                objects["Job", "shop-mmapd-rollback"]["spec"]["template"]]
         assert {pod["spec"]["containers"][0]["image"] for pod in pods} == {f"mirror.example/{path}:1"}
 
 

@@ -12,3 +12,5 @@ data:
       {id = {{ $id }}, url = "https://{{ $name }}-{{ $id }}.{{ include "mmapd.domain" $ }}:3003"},
       {{- end }}
     ]
+  # Turns the Job of a rollback to the same number of replicas into a no-op. See members-job.yaml.
+  rollback-to-{{ .Values.replicas }}: --help
