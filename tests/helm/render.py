@@ -57,6 +57,10 @@ INVALID: list[tuple[object, str]] = [
     ({"etcd": {"rootPassword": "secret"}}, "needs etcd.service=password"),
     ({"fullnameOverride": "shop-etcd", "etcd": {"service": "open"}}, "change etcd.serviceName"),
     ({"serviceAccount": {"annotations": {"a": "b"}}}, "needs serviceAccount.create"),
+    ({"recovery": {"cluster": "yes"}}, "cluster"),
+    ({"recovery": {"file": "db", "volume": {"emptyDir": {}}}}, "needs replicas=1"),
+    ({"recovery": {"file": "db"}, "replicas": 1}, "needs recovery.volume"),
+    ({"recovery": {"archive": "s3://a/b/"}, "backup": {"url": "s3://a/b"}}, "must not back up"),
 ]
 Objects = dict[tuple[str, str], Any]
 

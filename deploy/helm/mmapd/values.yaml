@@ -63,6 +63,21 @@ backup:
   # A Secret with the private `age` key in `identity`, to restore encrypted backups.
   identitySecret: ""
 
+recovery:
+  # Replaces this release's cluster, and moves its data to quarantine/. Upgrade with --no-hooks, and delete the pods.
+  #   CLUSTER_ID:TERM    after a lost majority; `mmapctl health` prints the value
+  #   CLUSTER_ID@POINT   to a revision or an RFC 3339 time in the archive
+  cluster: ""
+  # For a new release, such as a rehearsal: another release's backup.url, which is only read. It uses the endpoint,
+  # credentials and identity in `backup`. The copy has the latest point, or the one in `cluster`.
+  archive: ""
+  # For a new release with replicas=1: the path of a backup file or an etcd snapshot in `volume`.
+  # Once the pod is ready, upgrade with --set recovery.file=,replicas=3
+  file: ""
+  # For example {persistentVolumeClaim: {claimName: snapshots}}, or {emptyDir: {}} if one of the initContainers
+  # downloads the file. The volume's name is `recovery`.
+  volume: {}
+
 etcd:
   # A Service for etcd's clients on port 2379, without TLS:
   #   disabled  no such Service

@@ -1,7 +1,6 @@
 {{/* The template of the members' pods. */}}
 {{- define "mmapd.member" -}}
 {{- $name := include "mmapd.name" . -}}
-{{- $host := printf "%s-$(MMAPD_NODE__ID).%s" $name (include "mmapd.domain" .) -}}
 {{- $hasEtcd := ne .Values.etcd.service "disabled" -}}
 {{- $secrets := dict "tls" (include "mmapd.tlsSecret" .) -}}
 {{- if ne .Values.etcd.service "open" }}{{ $_ := set $secrets "auth" (include "mmapd.authSecret" .) }}{{ end -}}
@@ -12,6 +11,20 @@
 {{- with .Values.etcd.rootPassword }}{{ $_ := set $checksums "checksum/password" (sha256sum . | trunc 4) }}{{ end -}}
 {{- /* Clouds inject an identity when a pod is created. */ -}}
 {{- with (.Values.serviceAccount).annotations }}{{ $_ := set $checksums "checksum/identity" (toJson . | sha256sum) }}{{ end -}}
+{{- $shared := include "mmapd.nodeContainer" (dict "root" . "secrets" $secrets) -}}
+{{- $init := .Values.initContainers | default list -}}
+{{- with (.Values.recovery).file -}}
+  {{- /* A member that lost its volume later would restore the old file again, and not rejoin. */ -}}
+  {{- if ne (int $.Values.replicas) 1 -}}
+    {{- fail "recovery.file needs replicas=1; once that pod is ready, upgrade with --set recovery.file=,replicas=3" -}}
+  {{- else if or $.Values.backup.restore $.Values.recovery.archive -}}
+    {{- fail "recovery.file cannot be combined with backup.restore or recovery.archive" -}}
+  {{- else if not $.Values.recovery.volume -}}
+    {{- fail "recovery.file needs recovery.volume" -}}
+  {{- end -}}
+  {{- $arguments := list "restore" (printf "/recovery/%s" .) "--if-empty" "--config" "/etc/mmapd/config/members.toml" -}}
+  {{- $init = append $init (merge (dict "name" "restore" "args" $arguments) (fromYaml $shared)) -}}
+{{- end -}}
 metadata:
   labels: {{ merge (include "mmapd.memberLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
   {{- with merge $checksums .Values.podAnnotations }}
@@ -25,29 +38,13 @@ spec:
   serviceAccountName: {{ quote . }}
   {{- end }}
   {{- include "mmapd.placement" . | nindent 2 }}
-  {{- with .Values.initContainers }}
+  {{- with $init }}
   initContainers: {{ toJson . }}
   {{- end }}
   containers:
     - name: mmapd
-      {{- include "mmapd.container" . | nindent 6 }}
       args: [--config, /etc/mmapd/config/members.toml]
-      env:
-        - name: MMAPD_NODE__ID
-          valueFrom:
-            fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
-        # etcd's clients that discover the members must find a port that they can use.
-        - name: MMAPD_CLIENTS__ADVERTISE
-          value: {{ printf (ternary "http://%s:2379" "https://%s:3001" $hasEtcd) $host | quote }}
-        {{- include "mmapd.settings" . | trim | nindent 8 }}
-        {{- include "mmapd.execVariables" (dict "root" . "host" $host) | trim | nindent 8 }}
-        {{- range .Values.extraEnv }}
-        - {{ toJson . }}
-        {{- end }}
-      {{- with .Values.backup.credentialsSecret }}
-      envFrom:
-        - secretRef: {name: {{ quote . }}}
-      {{- end }}
+      {{- $shared | nindent 6 }}
       ports:
         - {name: https, containerPort: 3001}
         - {name: probes, containerPort: 3002}
@@ -69,16 +66,6 @@ spec:
         periodSeconds: 2
         timeoutSeconds: 2
         failureThreshold: 2
-      resources: {{ toJson .Values.resources }}
-      volumeMounts:
-        - {name: data, mountPath: /var/lib/mmapd}
-        - {name: config, mountPath: /etc/mmapd/config, readOnly: true}
-        {{- range $volume, $_ := $secrets }}
-        - {name: {{ $volume }}, mountPath: /etc/mmapd/{{ $volume }}, readOnly: true}
-        {{- end }}
-        {{- range .Values.extraVolumeMounts }}
-        - {{ toJson . }}
-        {{- end }}
   volumes:
     - name: config
       configMap: {name: {{ $name }}}
@@ -86,9 +73,50 @@ spec:
     - name: {{ $volume }}
       secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
     {{- end }}
+    {{- if (.Values.recovery).file }}
+    - {{ merge (dict "name" "recovery") .Values.recovery.volume | toJson }}
+    {{- end }}
     {{- range .Values.extraVolumes }}
     - {{ toJson . }}
     {{- end }}
+{{- end }}
+
+{{/* What the node's container shares with the one that restores a file. Takes the `root` context and `secrets`. */}}
+{{- define "mmapd.nodeContainer" -}}
+{{- with .root -}}
+{{- $host := printf "%s-$(MMAPD_NODE__ID).%s" (include "mmapd.name" .) (include "mmapd.domain" .) -}}
+{{- $hasEtcd := ne .Values.etcd.service "disabled" -}}
+{{ include "mmapd.container" . }}
+env:
+  - name: MMAPD_NODE__ID
+    valueFrom:
+      fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
+  # etcd's clients that discover the members must find a port that they can use.
+  - name: MMAPD_CLIENTS__ADVERTISE
+    value: {{ printf (ternary "http://%s:2379" "https://%s:3001" $hasEtcd) $host | quote }}
+  {{- include "mmapd.settings" . | trim | nindent 2 }}
+  {{- include "mmapd.execVariables" (dict "root" . "host" $host) | trim | nindent 2 }}
+  {{- range .Values.extraEnv }}
+  - {{ toJson . }}
+  {{- end }}
+{{- with .Values.backup.credentialsSecret }}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end }}
+resources: {{ toJson .Values.resources }}
+volumeMounts:
+  - {name: data, mountPath: /var/lib/mmapd}
+  - {name: config, mountPath: /etc/mmapd/config, readOnly: true}
+  {{- range $volume, $_ := $.secrets }}
+  - {name: {{ $volume }}, mountPath: /etc/mmapd/{{ $volume }}, readOnly: true}
+  {{- end }}
+  {{- if (.Values.recovery).file }}
+  - {name: recovery, mountPath: /recovery, readOnly: true}
+  {{- end }}
+  {{- range .Values.extraVolumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The members' affinity and topology spread. The user's terms are added to those of `antiAffinity`. */}}

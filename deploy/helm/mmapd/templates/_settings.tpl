@@ -33,6 +33,15 @@
 {{- if include "mmapd.hasMonitorToken" . -}}
   {{- $_ := set $own "auth.tokens" "/etc/mmapd/monitor/tokens.toml" -}}
 {{- end -}}
+{{- with (.Values.recovery).cluster -}}
+  {{- $_ := set $own "cluster.recover" . -}}
+{{- end -}}
+{{- with (.Values.recovery).archive -}}
+  {{- if eq (trimSuffix "/" .) (trimSuffix "/" $.Values.backup.url) -}}
+    {{- fail "a copy must not back up to recovery.archive; change backup.url, or replace recovery.archive with backup.restore" -}}
+  {{- end -}}
+  {{- $_ := set $own "backup.restore_from" . -}}
+{{- end -}}
 {{- with .Values.backup -}}
   {{- if and .restore (not .url) -}}
     {{- fail "backup.restore needs backup.url" -}}
