@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-KINDS = {"/api/v1": ["Pod", "Secret"], "/apis/apps/v1": ["StatefulSet"]}
+KINDS = {"/api/v1": ["Pod", "Secret"], "/apis/apps/v1": ["StatefulSet"], "/apis/batch/v1": ["Job"]}
 
 
 @contextmanager
@@ -20,6 +20,8 @@ def serving(objects: list[Any]) -> Iterator[str]:
             path = self.path.partition("?")[0]
             *_, resource, name = path.split("/")
             body = found.get((resource, name))
+            if name == "jobs":
+                body = {"apiVersion": "batch/v1", "kind": "JobList", "items": [one for one in objects if one["kind"] == "Job"]}
             if path in KINDS:
                 body = {"resources": [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True}
                                       for kind in KINDS[path]]}

@@ -25,6 +25,8 @@ COPIES = {"files/alerts.yml": "deploy/prometheus/alerts.yml", "files/mmapd.json"
 MONITORING = {"serviceMonitor": True, "alerts": True, "dashboard": True, "labels": {"release": "prometheus"}}
 ZONE = {"topologyKey": "topology.kubernetes.io/zone"}
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+WEB = {"name": "web", "namespace": "front", "prefixes": ["web/"]}
+ACCESS = {"issuer": "https://issuer.example", "serviceAccounts": [WEB]}
 EVERYTHING = {
     "replicas": 5, "listenAddress": "::", "antiAffinity": "required", "monitoring": MONITORING,
     "image": {"repository": "registry.example/mmapd", "tag": "1", "pullSecrets": ["registry"]},
@@ -40,7 +42,7 @@ EVERYTHING = {
     "serviceAccountName": "kv", "serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": "a"}},
     "affinity": {"podAntiAffinity": {REQUIRED: [ZONE]}, "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{}]}}},
     "topologySpreadConstraints": [ZONE | {"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}],
-    "networkPolicy": {"extraIngress": [{"ports": [{"port": 15008}]}]},
+    "networkPolicy": {"extraIngress": [{"ports": [{"port": 15008}]}]}, "access": ACCESS,
     "extraVolumes": [{"name": "audit", "emptyDir": {}}], "extraVolumeMounts": [{"name": "audit", "mountPath": "/audit"}],
 }
 # Values, and a part of the message that rejects them.
@@ -61,6 +63,11 @@ INVALID: list[tuple[object, str]] = [
     ({"recovery": {"file": "db", "volume": {"emptyDir": {}}}}, "needs replicas=1"),
     ({"recovery": {"file": "db"}, "replicas": 1}, "needs recovery.volume"),
     ({"recovery": {"archive": "s3://a/b/"}, "backup": {"url": "s3://a/b"}}, "must not back up"),
+    ({"access": ACCESS | {"issuer": ""}}, "needs access.issuer"),
+    ({"access": ACCESS | {"serviceAccounts": [WEB, WEB]}}, "front:web twice"),
+    ({"access": ACCESS | {"serviceAccounts": [WEB | {"prefixes": ["web/*"]}]}}, "prefixes"),
+    ({"access": ACCESS, "etcd": {"service": "open"}}, "needs authentication"),
+    ({"tls": {"caCertificate": "ca.crt"}}, "caCertificate"),
 ]
 Objects = dict[tuple[str, str], Any]
 
@@ -84,6 +91,8 @@ def settings(mmapd: Path, objects: Objects, node: int) -> Any:
             elif "secret" in volume:
                 data = objects["Secret", volume["secret"]["secretName"]]["data"]
                 files = {name: base64.b64decode(content).decode() for name, content in data.items()}
+            elif "projected" in volume:
+                files = {"token": "token"} | objects["ConfigMap", "shop-mmapd-ca.crt"]["data"]
             Path(folder, volume["name"]).mkdir()
             for name, content in files.items():
                 Path(folder, volume["name"], name).write_text(content)
@@ -232,6 +241,31 @@ def check_quorum_guard() -> None:
                 assert not refused, f"the chart accepts {values} with the pods {states}"
 
 
+def check_access() -> None:
+    own = {"tls": {"existingSecret": "own"}}
+
+    def upgraded(*existing: object) -> Objects:
+        with serving(list(existing)) as url:
+            return render(own, "--dry-run=server", f"--kube-apiserver={url}", "--no-hooks", helm=tools.HELM_3)
+
+    def jobs(objects: Objects) -> list[Any]:
+        return [one for (kind, _), one in objects.items() if kind == "Job"]
+
+    objects = render(own | {"access": ACCESS}, "--no-hooks")
+    assert '"kubernetes.io/metadata.name": "front"' in json.dumps(objects["NetworkPolicy", "shop-mmapd"])
+    # A removed entry is revoked until a Job has succeeded in that.
+    done = {"status": {"succeeded": 1}}
+    [revoking] = jobs(upgraded(jobs(objects)[0] | done))
+    assert '["auth", "binding", "del", "front:web"]' in json.dumps(revoking)
+    assert jobs(upgraded(revoking)) == [revoking] and not jobs(upgraded(revoking | done))
+
+    certificate, key = (f"-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n" for kind in ("CERTIFICATE", "PRIVATE KEY"))
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"},
+              "data": {"ca.crt": base64.b64encode((key + certificate).encode()).decode()}}
+    for objects in upgraded(secret), render({"tls": {"existingSecret": "own", "caCertificate": certificate}}):
+        assert objects["ConfigMap", "shop-mmapd-ca.crt"]["data"] == {"ca.crt": certificate}
+
+
 def check_invalid_values() -> None:
     for values, message in INVALID:
         try:
@@ -253,6 +287,7 @@ def main() -> None:
     check_image_registry()
     check_loopback_names()
     check_quorum_guard()
+    check_access()
     check_invalid_values()
     print("helm: the chart renders valid settings, and rejects invalid values")
 

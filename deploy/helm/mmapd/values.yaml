@@ -36,11 +36,34 @@ auth:
   # By default the chart generates one.
   existingSecret: ""
 
+# Lets pods log in with their service account's token. A Job applies this list; `--wait --wait-for-jobs` waits for it.
+# If it does not finish, see `kubectl logs --all-containers --ignore-errors job/NAME`.
+access:
+  # `issuer` from `kubectl get --raw /.well-known/openid-configuration`. Setting it restarts the members; changing
+  # the list does not.
+  issuer: ""
+  # Each entry becomes a binding and a role named NAMESPACE:NAME.
+  #   - name: web
+  #     namespace: shop       # defaults to the release's
+  #     prefixes: [shop/]     # [] revokes the access
+  #     verbs: [read]         # defaults to read, write, lock and lease
+  #     owner: shop           # shares leases and quotas with other accounts
+  serviceAccounts: []
+  # Copy the CA's ConfigMap to those namespaces, which must exist.
+  copyCA: true
+  # Releases with the same audience accept each other's tokens.
+  audience: mmapd
+  # The URL of the signing keys. Defaults to the API server's.
+  keysUrl: ""
+
 tls:
   # Further DNS names and IP addresses for the certificate, such as a load balancer's.
   extraNames: []
   # A Secret with `tls.crt`, `tls.key` and `ca.crt`. By default the chart generates one.
   existingSecret: ""
+  # The PEM text for the ConfigMap NAME-ca.crt. By default each installation and upgrade copies the Secret's `ca.crt`.
+  # `helm template` cannot read that Secret, and cert-manager creates it only after the installation.
+  caCertificate: ""
   certManager:
     enabled: false
     # For example: {kind: ClusterIssuer, name: internal}. The issuer must provide `ca.crt`.

@@ -99,7 +99,7 @@ labels: {{ merge dict (.labels | default dict) $own (.root.Values.commonLabels |
 
 {{/* What the pods of the members and of the hooks have in common. */}}
 {{- define "mmapd.pod" -}}
-# mmapd needs no Kubernetes API access, and service links would inject MMAPD_* variables.
+# Only `access` needs a token, and mounts its own. Service links would inject MMAPD_* variables.
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
@@ -129,4 +129,13 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The other namespaces whose service accounts have access, as a JSON list. */}}
+{{- define "mmapd.clientNamespaces" -}}
+{{- $namespaces := list -}}
+{{- range (.Values.access).serviceAccounts -}}
+  {{- if and .namespace .prefixes }}{{ $namespaces = append $namespaces .namespace }}{{ end -}}
+{{- end -}}
+{{- without (uniq $namespaces) .Release.Namespace | toJson -}}
 {{- end }}

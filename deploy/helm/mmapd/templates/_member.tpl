@@ -73,6 +73,15 @@ spec:
     - name: {{ $volume }}
       secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
     {{- end }}
+    {{- if (.Values.access).issuer }}
+    # For fetching the API server's signing keys, which every service account may do.
+    - name: kubernetes
+      projected:
+        defaultMode: 0440
+        sources:
+          - serviceAccountToken: {path: token}
+          - configMap: {name: kube-root-ca.crt}
+    {{- end }}
     {{- if (.Values.recovery).file }}
     - {{ merge (dict "name" "recovery") .Values.recovery.volume | toJson }}
     {{- end }}
@@ -109,6 +118,9 @@ volumeMounts:
   - {name: config, mountPath: /etc/mmapd/config, readOnly: true}
   {{- range $volume, $_ := $.secrets }}
   - {name: {{ $volume }}, mountPath: /etc/mmapd/{{ $volume }}, readOnly: true}
+  {{- end }}
+  {{- if (.Values.access).issuer }}
+  - {name: kubernetes, mountPath: /etc/mmapd/kubernetes, readOnly: true}
   {{- end }}
   {{- if (.Values.recovery).file }}
   - {name: recovery, mountPath: /recovery, readOnly: true}

@@ -33,6 +33,10 @@
 {{- if include "mmapd.hasMonitorToken" . -}}
   {{- $_ := set $own "auth.tokens" "/etc/mmapd/monitor/tokens.toml" -}}
 {{- end -}}
+{{- if (.Values.access).issuer -}}
+  {{- $_ := set $own "auth.kubernetes_url" "https://kubernetes.default.svc" -}}
+  {{- $_ := set $own "auth.kubernetes_credentials" "/etc/mmapd/kubernetes" -}}
+{{- end -}}
 {{- with (.Values.recovery).cluster -}}
   {{- $_ := set $own "cluster.recover" . -}}
 {{- end -}}

@@ -16,6 +16,12 @@ spec:
       from:
         - podSelector:
             matchLabels: {mmapd-client: "true"}
+        {{- range include "mmapd.clientNamespaces" . | fromJsonArray }}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote . }}}
+          podSelector:
+            matchLabels: {mmapd-client: "true"}
+        {{- end }}
         {{- range .Values.networkPolicy.clients }}
         - {{ toJson . }}
         {{- end }}

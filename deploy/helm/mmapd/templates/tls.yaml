@@ -1,3 +1,4 @@
+{{- $public := .Values.tls.caCertificate -}}
 {{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) -}}
 {{- $name := include "mmapd.name" . -}}
 {{- $names := include "mmapd.certificateNames" . -}}
@@ -16,6 +17,7 @@
   {{- $certificate := genSignedCert "mmapd member" (fromJson $names).ips (fromJson $names).dns 3650 $ca -}}
   {{- $data = dict "tls.crt" (b64enc $certificate.Cert) "tls.key" (b64enc $certificate.Key) "ca.crt" (b64enc $ca.Cert) -}}
 {{- end -}}
+{{- $public = $public | default (get $data "ca.crt" | b64dec) -}}
 # No pod mounts this. It signs a new certificate when the names change.
 apiVersion: v1
 kind: Secret
@@ -39,4 +41,26 @@ metadata:
 type: kubernetes.io/tls
 data:
   {{- toYaml $data | nindent 2 }}
+{{- else if not $public }}
+  {{- $public = lookup "v1" "Secret" .Release.Namespace (include "mmapd.tlsSecret" .) | dig "data" "ca.crt" "" | b64dec }}
+{{- end }}
+
+{{- /* Only the certificates, in case the file also has a key. */}}
+{{- $certificates := regexFindAll "-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----" ($public | default "") -1 }}
+{{- if $certificates }}
+{{- $namespaces := list .Release.Namespace }}
+{{- if dig "copyCA" true (.Values.access | default dict) }}
+  {{- $namespaces = concat $namespaces (include "mmapd.clientNamespaces" . | fromJsonArray) }}
+{{- end }}
+{{- range $namespaces }}
+---
+# For applications, which must not mount the members' key.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "mmapd.name" $ }}-ca.crt
+  {{- include "mmapd.metadataWith" (dict "root" $ "namespace" .) | nindent 2 }}
+data:
+  ca.crt: {{ printf "%s\n" (join "\n" $certificates) | toJson }}
+{{- end }}
 {{- end }}
