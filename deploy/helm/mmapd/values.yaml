@@ -40,7 +40,7 @@ auth:
 # If it does not finish, see `kubectl logs --all-containers --ignore-errors job/NAME`.
 access:
   # `issuer` from `kubectl get --raw /.well-known/openid-configuration`. Setting it restarts the members; changing
-  # the list does not.
+  # the list does not. After clearing it, run `mmapctl auth issuer del pods`.
   issuer: ""
   # Each entry becomes a binding and a role named NAMESPACE:NAME.
   #   - name: web
@@ -59,7 +59,8 @@ access:
 tls:
   # Further DNS names and IP addresses for the certificate, such as a load balancer's.
   extraNames: []
-  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. By default the chart generates one.
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. By default the chart generates one. Changing the CA means downtime.
+  # The certificate needs server and client authentication, and the names in docs/kubernetes.md#gitops.
   existingSecret: ""
   # The PEM text for the ConfigMap NAME-ca.crt. By default each installation and upgrade copies the Secret's `ca.crt`.
   # `helm template` cannot read that Secret, and cert-manager creates it only after the installation.
@@ -67,7 +68,7 @@ tls:
   certManager:
     enabled: false
     # For example: {kind: ClusterIssuer, name: internal}. The issuer must provide `ca.crt`.
-    # The certificate then has `localhost` only if extraNames lists it.
+    # The certificate then has `localhost` only if extraNames lists it, which `kubectl port-forward` needs.
     # By default cert-manager creates a CA for this release.
     issuerRef: {}
 
@@ -77,11 +78,12 @@ backup:
   # The URL of another service than Amazon S3.
   endpoint: ""
   region: ""
-  # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+  # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Restart the pods after changing it.
   credentialsSecret: ""
   # Public `age` keys to encrypt backups to.
   encryptTo: []
-  # Restore the latest backup when all volumes are empty.
+  # Restore the latest backup when all volumes are empty. Otherwise empty pods that find an archive stay unready;
+  # then set this, upgrade without --wait, and delete the pods.
   restore: false
   # A Secret with the private `age` key in `identity`, to restore encrypted backups.
   identitySecret: ""
@@ -133,7 +135,8 @@ monitoring:
   # A ServiceMonitor and a PrometheusRule for the Prometheus Operator.
   serviceMonitor: false
   alerts: false
-  # Labels by which your Prometheus selects those two.
+  # Labels by which your Prometheus selects those two. If it runs outside the namespace `monitoring`, also change
+  # networkPolicy.clients.
   labels: {}
   # A Secret with a token that has the `observe` permission in `token`. By default the chart generates one.
   existingSecret: ""

@@ -14,7 +14,7 @@
 {{- $shared := include "mmapd.nodeContainer" (dict "root" . "secrets" $secrets) -}}
 {{- $init := .Values.initContainers | default list -}}
 {{- with (.Values.recovery).file -}}
-  {{- /* A member that lost its volume later would restore the old file again, and not rejoin. */ -}}
+  {{- /* Otherwise members that lose their volumes later would restore the old file again. */ -}}
   {{- if ne (int $.Values.replicas) 1 -}}
     {{- fail "recovery.file needs replicas=1; once that pod is ready, upgrade with --set recovery.file=,replicas=3" -}}
   {{- else if or $.Values.backup.restore $.Values.recovery.archive -}}
