@@ -17,15 +17,16 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 22
       # .ci/run installs actionlint with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - uses: Swatinem/rust-cache@v2
       - run: |
           git config --global --add safe.directory "$PWD"
           rustup component add clippy rustfmt
@@ -43,13 +44,15 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 22
       - run: |
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: |
           ulimit -Sn 10240
           cargo test --release --locked --no-fail-fast
         env:
@@ -61,7 +64,8 @@ jobs:
     timeout-minutes: 20
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
+      - uses: Swatinem/rust-cache@v2
       - run: |
           cargo install --locked cargo-deny@0.19.2
           cargo deny --locked check --config .ci/deny.toml advisories

@@ -19,10 +19,14 @@ jobs:
     timeout-minutes: 90
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 22
+      # Tags share no caches, so this speeds up the rerun of a failed release.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
       - run: |
           git config --global --add safe.directory "$PWD"
           rustup component add llvm-tools
@@ -37,7 +41,7 @@ jobs:
           tar -czf "$name-debug.tar.gz" ./*.debug mmapd.profdata
           mv ./*.cdx.json "$name.cdx.json"
           rm ./*.debug mmapd.profdata SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release-linux-${{ matrix.architecture }}
           path: target/packages
@@ -45,7 +49,7 @@ jobs:
       - if: matrix.architecture == 'amd64'
         run: python3 deploy/packages/crates.py
       - if: matrix.architecture == 'amd64'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: crates
           path: target/crates
@@ -55,65 +59,73 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
-      - uses: actions/setup-python@v5
+          node-version: 22
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
       - run: |
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
-          python3 -m deploy.packages.macos
-      - uses: actions/upload-artifact@v4
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
+      - run: python3 -m deploy.packages.macos
+      - uses: actions/upload-artifact@v7
         with:
           name: release-macos
           path: target/packages
           if-no-files-found: error
 
-  chart-and-clients:
+  clients:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
-      - uses: actions/setup-python@v5
+          node-version: 22
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
-      - uses: azure/setup-helm@v4
-      # The chart and the npm package would both be named mmapd-VERSION.tgz.
       - run: |
           out=$PWD/target/packages
           version=${GITHUB_REF_NAME#v}
           mkdir -p "$out"
           python -m pip install build
           python -m build clients/python --outdir "$out"
-          helm package deploy/helm/mmapd --destination target/chart
-          mv target/chart/*.tgz "$out/mmapd-chart-$version.tgz"
           cd clients/typescript
           npm ci && npm pack
           mv ./*.tgz "$out/mmapd-npm-$version.tgz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
-          name: release-chart-and-clients
+          name: release-clients
           path: target/packages
           if-no-files-found: error
 
   release:
-    needs: [linux, macos, chart-and-clients]
+    needs: [linux, macos, clients]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
       contents: write
+      packages: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: release-*
           merge-multiple: true
           path: files
+      # The runner's image has Buildah and Helm.
+      - env:
+          TOKEN: ${{ github.token }}
+        run: |
+          buildah login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          bash deploy/packages/publish.sh files "ghcr.io/$GITHUB_REPOSITORY" "${GITHUB_REF_NAME#v}"
       # A maintainer adds the notes, and publishes the draft.
       - env:
           GH_TOKEN: ${{ github.token }}
