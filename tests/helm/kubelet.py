@@ -29,8 +29,8 @@ from tests.support.nodes import get
 NODE = "machine"
 POD_FIELDS = {
     "affinity", "automountServiceAccountToken", "containers", "dnsPolicy", "enableServiceLinks", "hostname", "nodeName",
-    "preemptionPolicy", "priority", "restartPolicy", "schedulerName", "securityContext", "serviceAccount",
-    "serviceAccountName", "subdomain", "terminationGracePeriodSeconds", "tolerations", "volumes"}
+    "initContainers", "preemptionPolicy", "priority", "restartPolicy", "schedulerName", "securityContext",
+    "serviceAccount", "serviceAccountName", "subdomain", "terminationGracePeriodSeconds", "tolerations", "volumes"}
 CONTAINER_FIELDS = {
     "args", "command", "env", "envFrom", "image", "imagePullPolicy", "lifecycle", "livenessProbe", "name", "ports",
     "readinessProbe", "resources", "securityContext", "terminationMessagePath", "terminationMessagePolicy",
@@ -62,13 +62,16 @@ class Kubelet:
         self.secrets = Watched(cluster, "/api/v1/secrets")
         self.config_maps = Watched(cluster, "/api/v1/configmaps")
         self.workers: dict[str, Pod] = {}
+        # Pods with these namespaces and names stay Pending, without an address.
+        self.unschedulable: set[tuple[str, str]] = set()
         cluster.call("POST", "/api/v1/nodes", named(NODE))
         background(self.schedule)
 
     def schedule(self) -> None:
         while True:
             for uid, pod in self.pods.objects.items():
-                if uid not in self.workers and all(self.claimed(pod).values()):
+                fits = (pod["metadata"]["namespace"], pod["metadata"]["name"]) not in self.unschedulable
+                if uid not in self.workers and fits and all(self.claimed(pod).values()):
                     self.workers[uid] = Pod(self, pod)
                     background(self.workers[uid].run)
             time.sleep(0.1)
@@ -83,8 +86,8 @@ class Kubelet:
                 found[volume["name"]] = self.work / f"claim-{claim['metadata']['uid']}" if is_usable else None
         return found
 
-    def signal(self, namespace: str, name: str, number: int) -> None:
-        self.workers[self.pods.find(namespace, name)["metadata"]["uid"]].signal(number)
+    def worker(self, namespace: str, name: str) -> "Pod":
+        return self.workers[self.pods.find(namespace, name)["metadata"]["uid"]]
 
 
 class Probe:
@@ -118,22 +121,28 @@ class Pod:
         self.kubelet = kubelet
         self.metadata = pod["metadata"]
         self.spec = pod["spec"]
-        [self.container] = self.spec["containers"]
-        unknown = (self.spec.keys() - POD_FIELDS) | (self.container.keys() - CONTAINER_FIELDS)
+        [self.main] = self.spec["containers"]
+        containers = [*self.spec.get("initContainers", []), self.main]
+        self.container, *self.remaining = containers
+        unknown = (self.spec.keys() - POD_FIELDS) | (set().union(*containers) - CONTAINER_FIELDS)
         assert not unknown, f"the kubelet stand-in does not implement {unknown}"
         self.uid = self.metadata["uid"]
         self.path = f"/api/v1/namespaces/{self.metadata['namespace']}/pods/{self.metadata['name']}"
         self.log = kubelet.logs / f"{self.metadata['namespace']}-{self.metadata['name']}.log"
         self.folder = kubelet.work / f"pod-{self.uid}"
         self.claimed = kubelet.claimed(pod)
-        self.security = self.spec["securityContext"] | self.container["securityContext"]
+        self.tokens: dict[str, bytes] = {}
         self.projected: dict[str, dict[str, bytes]] = {}
         self.reported: object = None
         self.restarts = 0
 
+    @property
+    def security(self) -> Any:
+        return self.spec["securityContext"] | self.container["securityContext"]
+
     def run(self) -> None:
         self.folder.mkdir()
-        self.address = self.kubelet.network.attach(self.uid)
+        self.address = self.kubelet.network.attach(self.uid, (self.metadata["namespace"], self.metadata["name"]))
         self.call("POST", "/binding", named(self.metadata["name"], target={"name": NODE}))
         state: dict[str, Any] = {"waiting": {"reason": "ContainerCreating"}}
         phase = "Pending"
@@ -146,6 +155,9 @@ class Pod:
                 continue
             code = self.supervise()
             self.note(f"exited with {code}")
+            if code == 0 and self.remaining:
+                self.container = self.remaining.pop(0)
+                continue
             state = {"terminated": {"exitCode": code, "finishedAt": now()}}
             policy = self.spec["restartPolicy"]
             if self.is_deleted() or policy == "Never" or (policy == "OnFailure" and code == 0):
@@ -181,12 +193,14 @@ class Pod:
             print(f"--- {now()} kubelet: {text}", file=log)
 
     def report(self, phase: str, state: dict[str, Any], is_ready: bool = False) -> None:
+        if self.remaining and phase == "Running":
+            phase, state, is_ready = "Pending", {"waiting": {"reason": "PodInitializing"}}, False
         if self.reported == (phase, state, is_ready):
             return
         self.reported = (phase, state, is_ready)
         conditions = [{"type": kind, "status": str(is_ready), "lastTransitionTime": now()}
                       for kind in ("Ready", "ContainersReady")]
-        container = {"name": self.container["name"], "image": self.container["image"], "ready": is_ready,
+        container = {"name": self.main["name"], "image": self.main["image"], "ready": is_ready,
                      "state": state, "restartCount": self.restarts}
         while (pod := self.call("GET", "")) and pod["metadata"]["uid"] == self.uid:
             pod["status"] |= {"phase": phase, "conditions": conditions, "containerStatuses": [container],
@@ -199,17 +213,39 @@ class Pod:
             raise Missing(f"Secret {name}")
         return {key: base64.b64decode(value) for key, value in secret["data"].items()}
 
+    def config_map(self, name: str) -> dict[str, bytes]:
+        if not (config_map := self.kubelet.config_maps.find(self.metadata["namespace"], name)):
+            raise Missing(f"ConfigMap {name}")
+        return {key: value.encode() for key, value in config_map["data"].items()}
+
+    def token(self, audience: str) -> bytes:
+        """The service account's token. It lasts an hour, and is not renewed."""
+        if audience not in self.tokens:
+            path = f"/api/v1/namespaces/{self.metadata['namespace']}/serviceaccounts/{self.spec['serviceAccountName']}/token"
+            spec = {"audiences": [audience] if audience else [],
+                    "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": self.metadata["name"]}}
+            self.tokens[audience] = self.kubelet.cluster.call("POST", path, {"spec": spec})["status"]["token"].encode()
+        return self.tokens[audience]
+
     def environment(self, image: Image) -> dict[str, str]:
         fields = {f"metadata.labels['{name}']": value for name, value in self.metadata["labels"].items()}
         env: dict[str, str] = {}
         for source in self.container.get("envFrom", []):
-            env |= {name: value.decode() for name, value in self.secret(source["secretRef"]["name"]).items()}
+            [(kind, reference)] = source.items()
+            read = self.secret if kind == "secretRef" else self.config_map
+            env |= {name: value.decode() for name, value in read(reference["name"]).items()}
         for variable in self.container.get("env", []):
             source = variable.get("valueFrom")
             if not source:
                 value = expand(variable.get("value", ""), env)
-            elif reference := source.get("secretKeyRef"):
-                value = self.secret(reference["name"])[reference["key"]].decode()
+            elif reference := source.get("secretKeyRef") or source.get("configMapKeyRef"):
+                read = self.secret if "secretKeyRef" in source else self.config_map
+                try:
+                    value = read(reference["name"])[reference["key"]].decode()
+                except (Missing, KeyError):
+                    if reference.get("optional"):
+                        continue
+                    raise
             else:
                 value = fields[source["fieldRef"]["fieldPath"]]
             env[variable["name"]] = value
@@ -228,11 +264,16 @@ class Pod:
             return folder
         if source := volume.get("secret"):
             files = self.secret(source["secretName"])
+        elif source := volume.get("projected"):
+            files = {}
+            for part in source["sources"]:
+                if token := part.get("serviceAccountToken"):
+                    files[token["path"]] = self.token(token.get("audience", ""))
+                else:
+                    files |= self.config_map(part["configMap"]["name"])
         else:
             source = volume["configMap"]
-            if not (config_map := self.kubelet.config_maps.find(self.metadata["namespace"], source["name"])):
-                raise Missing(f"ConfigMap {source['name']}")
-            files = {key: value.encode() for key, value in config_map["data"].items()}
+            files = self.config_map(source["name"])
         if "items" in source:
             if absent := {item["key"] for item in source["items"]} - files.keys():
                 raise Missing(f"keys {absent}")
@@ -249,7 +290,8 @@ class Pod:
         env = self.environment(image)
         volumes = {volume["name"]: self.volume(volume) for volume in self.spec.get("volumes", [])}
         (self.folder / "resolv.conf").write_text(resolv_conf(self.metadata["namespace"]))
-        mounts = [(self.folder / "resolv.conf", "/etc/resolv.conf", True)]
+        (self.folder / "hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
+        mounts = [(self.folder / name, f"/etc/{name}", True) for name in ("hosts", "resolv.conf")]
         mounts += [(Path(device), device, False) for device in ("/dev/null", "/dev/urandom")]
         for mount in self.container.get("volumeMounts", []):
             assert mount.keys() <= {"name", "mountPath", "readOnly"}, mount
@@ -297,6 +339,12 @@ class Pod:
             time.sleep(0.2)
         code = self.process.wait()
         return code if code >= 0 else 128 - code
+
+    def execute(self, *command: str) -> str:
+        """Like `kubectl exec`."""
+        spec = json.loads((self.folder / "spec").read_text())
+        return run(shutil.which("nsenter"), f"--target={(self.folder / 'pid').read_text()}", "--net", "--mount", "--pid",
+                   "--root", "--wd", f"--setuid={spec['user']}", f"--setgid={spec['group']}", *command, env=spec["env"])
 
     def stop(self) -> None:
         self.note("stopping")

@@ -1,6 +1,6 @@
 """Installs, damages, scales, upgrades and restores releases of the chart while a client writes.
 
-    python3 -m tests.helm.lifecycle target/release/mmapd target/release/mmapctl [SCENARIO...]
+    python3 -m tests.helm.lifecycle target/release/mmapd target/release/mmapctl [SCENARIO...] [--previous MMAPD]
 
 Helm, the API server and the controller manager are real. Needs root, micromamba, ip, objdump and openssl.
 Everything runs in namespaces of its own. Logs are left in target/etcd/logs/helm.
@@ -15,6 +15,7 @@ import signal
 import ssl
 import subprocess
 import tempfile
+import textwrap
 import time
 import tomllib
 from collections.abc import Callable
@@ -31,10 +32,11 @@ from tests.helm.kubelet import Kubelet
 from tests.helm.network import GATEWAY, Network, forward
 from tests.helm.release import NAME, Release, Writer
 from tests.support.commands import ROOT, run
-from tests.support.nodes import Mmapd, get
+from tests.support.nodes import Etcd, Mmapd, get
 
 LOGS = install.LOGS / "helm"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "1f1a0f31"
 CONTROLLERS = ",".join(f"{name}-controller" for name in (
     "disruption", "endpointslice", "garbage-collector", "job", "persistentvolumeclaim-protection", "serviceaccount",
     "statefulset"))
@@ -46,6 +48,14 @@ def status_of(request: Callable[[], object]) -> int:
     except Refused as error:
         return error.status
     return 200
+
+
+def failure(command: Callable[[], object]) -> str:
+    try:
+        command()
+    except RuntimeError as error:
+        return str(error)
+    raise AssertionError("the command succeeded")
 
 
 def install_with_defaults(release: Release) -> None:
@@ -171,11 +181,17 @@ def presents(host: str, certificate: str) -> bool:
     return ssl.get_server_certificate((host, 3001), timeout=5) == certificate
 
 
-def delete_all_volumes(release: Release, writer: Writer) -> None:
-    backed_up = len(writer.acknowledged)
+def wait_for_backup(release: Release) -> int:
+    """Returns a restorable revision that has all writes so far."""
     revision = release.get("/v1/keys?limit=1")["revision"]
     release.wait(lambda: any(one["to_revision"] >= revision for one in release.get("/v1/backups")["ranges"]),
                  "the writes are backed up")
+    return max(int(one["to_revision"]) for one in release.get("/v1/backups")["ranges"])
+
+
+def delete_all_volumes(release: Release, writer: Writer) -> None:
+    backed_up = len(writer.acknowledged)
+    wait_for_backup(release)
     release.delete_pods(1, 2, 3, volumes=True)
     writer.excused |= set(writer.acknowledged[backed_up:])
 
@@ -194,7 +210,7 @@ def recover_from_a_survivor(release: Release, writer: Writer) -> None:
     writer.excused |= set(writer.acknowledged[replicated:])
     release.wait(lambda: "cluster.recover = " in readiness(release), "the survivor prints the value")
     value = readiness(release).partition("cluster.recover = ")[2].partition('"')[0]
-    release.upgrade("--no-hooks", "--set-string", f"settings.cluster.recover={value}")
+    release.upgrade("--no-hooks", "--set", f"recovery.cluster={value}")
     release.kubectl("delete", "pods", f"--selector=app.kubernetes.io/instance={NAME}")
     release.settle(3)
 
@@ -230,7 +246,6 @@ def whole_life(release: Release) -> None:
     install_with_defaults(release)
     writer = Writer(release)
     with harness.SeaweedFs(Path(tempfile.mkdtemp(dir=release.kubelet.work))):
-        forward((GATEWAY, 8333), lambda: ("127.0.0.1", 8333))
         for step in STEPS:
             began = time.monotonic()
             step(release, writer)
@@ -307,6 +322,8 @@ def rendered_with_own_secrets(release: Release) -> None:
     release.load_credentials()
     release.settle(3)
     assert status_of(lambda: release.request("GET", "/v1/keys", token=old)) == 401
+    release.mmapctl("status")
+    release.kubectl("delete", f"statefulset/{NAME}")
 
 
 def upgrade_while_a_pod_is_down(release: Release) -> None:
@@ -337,12 +354,228 @@ def upgrade_while_a_pod_is_down(release: Release) -> None:
     release.helm("uninstall", NAME, "--wait")
 
 
-SCENARIOS = {
+def roll_back_a_stopped_cluster(release: Release) -> None:
+    release.install(1)
+    release.mmapctl("put", "color", "blue")
+    release.upgrade(settings={"storage": {"quota": "plenty"}})
+    log = release.kubelet.worker(release.namespace, f"{NAME}-1").log
+    release.wait(lambda: "exited with 78" in log.read_text(), "the member rejects the setting")
+    release.helm("rollback", NAME, "--wait")
+    release.settle(1)
+    assert release.mmapctl("get", "color").strip() == "blue"
+
+    # The Job removes two members, and then Kubernetes rejects the new claim template.
+    release.upgrade("--wait", replicas=3, serviceAccount={"create": True}, commonLabels={"team": "a"})
+    release.settle(3)
+    assert "Forbidden" in failure(lambda: release.upgrade(replicas=1, storage={"size": "20Gi"}))
+    release.helm("rollback", NAME, "--wait")
+    release.settle(3)
+    release.helm("uninstall", NAME, "--wait")
+
+
+def roll_back_to_open(release: Release) -> None:
+    """The Job of the open revision must remove members of a cluster that demands a token."""
+    release.helm("install", NAME, tools.CHART, "--wait", "--set=etcd.service=open,replicas=1")
+    release.mmapctl("put", "color", "blue")
+    release.upgrade("--wait", etcd={"service": "password"})
+    release.upgrade("--wait", replicas=3)
+    release.load_credentials()
+    release.settle(3)
+    release.helm("rollback", NAME, 1, "--wait")
+    release.load_credentials(auth=None)
+    release.settle(1)
+    assert etcdctl(release, "get", "color", "--print-value-only").stdout == "blue\n"
+    # Now the Job sends a token that the cluster does not need.
+    release.upgrade("--wait", replicas=3)
+    release.settle(3)
+    release.helm("uninstall", NAME, "--wait")
+
+
+def log_in_with_a_service_account(release: Release) -> None:
+    """An application in another namespace has only the manual's volume."""
+    shop = release.neighbour("shop")
+    shop.kubectl("create", "serviceaccount", "web")
+    issuer = json.loads(release.kubectl("get", "--raw", "/.well-known/openid-configuration"))["issuer"]
+    web = {"namespace": shop.namespace, "name": "web", "prefixes": ["shop/", "$(MMAPD_TOKEN)/"]}
+    release.install(3, access={"issuer": issuer, "serviceAccounts": [web]}, serviceAccount={"create": True})
+    [volume] = re.findall(r"(?s)```yaml\n(projected:.*?)```", (ROOT / "docs/kubernetes.md").read_text())
+    members = release.pods()[1]["spec"]
+    shop.kubectl("create", "-f", "-", typed=f"""
+apiVersion: v1
+kind: Pod
+metadata: {{name: web, labels: {{mmapd-client: "true"}}}}
+spec:
+  serviceAccountName: web
+  automountServiceAccountToken: false
+  securityContext: {json.dumps(members["securityContext"])}
+  containers:
+    - name: web
+      image: mmapd:{VERSION}
+      args: [watch, shop/]
+      securityContext: {json.dumps(members["containers"][0]["securityContext"])}
+      env:
+        - {{name: MMAPD_ENDPOINTS, value: "https://{release.host}:3001"}}
+        - {{name: MMAPD_TOKEN_FILE, value: /run/mmapd/token}}
+        - {{name: MMAPD_CACERT, value: /run/mmapd/ca.crt}}
+      volumeMounts: [{{name: mmapd, mountPath: /run/mmapd}}]
+  volumes:
+    - name: mmapd
+{textwrap.indent(volume, " " * 6)}""")
+    shop.kubectl("wait", "--for=condition=Ready", "pod/web")
+    pod = release.kubelet.worker(shop.namespace, "web")
+    release.wait(lambda: release.request("PUT", "/v1/keys/shop/hat", "red") and "shop/hat" in pod.log.read_text(),
+                 "the application sees a change")
+    pod.execute("mmapctl", "put", "$(MMAPD_TOKEN)/a", "literal")
+    assert "permission" in failure(lambda: pod.execute("mmapctl", "put", "other", "x"))
+    shop.kubectl("delete", "pod/web", "--wait=false")
+
+    def statuses(account: str = "web") -> list[int]:
+        token = shop.kubectl("create", "token", account, "--audience=mmapd").strip()
+        return [status_of(partial(release.request, method, "/v1/keys/shop/hat", token=token)) for method in ("GET", "PUT")]
+
+    assert statuses() == [200, 200] and statuses("default") == [401, 401]
+    before = release.uids()
+    release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": [web | {"verbs": ["read"]}]})
+    assert statuses() == [200, 403]
+    release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": []})
+    assert statuses() == [401, 401] and "web" not in release.mmapctl("role", "ls")
+    release.helm("rollback", NAME, "--wait", "--wait-for-jobs")
+    release.wait(lambda: statuses() == [200, 403], "the rollback grants the access again")
+    assert release.uids() == before
+    release.helm("uninstall", NAME, "--wait")
+
+
+def replace_credentials(release: Release) -> None:
+    """The manual's procedures for a lost admin token and a stolen key."""
+    release.install(3)
+    release.mmapctl("put", "color", "blue")
+    old_token, old_ca = release.token, release.secret(f"{NAME}-tls")["ca.crt"]
+    release.kubectl("delete", "secret", f"{NAME}-auth")
+    release.upgrade()
+    release.load_credentials()
+    release.settle(3)
+    assert status_of(lambda: release.request("GET", "/v1/keys", token=old_token)) == 401
+    release.kubectl("delete", "secret", f"{NAME}-ca", f"{NAME}-tls")
+    release.upgrade("--no-hooks")
+    release.delete_pods(1, 2, 3)
+    release.load_credentials()
+    release.settle(3)
+    published = release.kubectl("get", f"configmap/{NAME}-ca.crt", r"--output=jsonpath={.data.ca\.crt}")
+    assert old_ca != published == release.secret(f"{NAME}-tls")["ca.crt"]
+    assert release.mmapctl("get", "color").strip() == "blue"
+    release.helm("uninstall", NAME, "--wait")
+
+
+def restore_a_file(release: Release, file: Path) -> None:
+    claim = release.cluster.call("POST", f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims", named(
+        "snapshots", spec={"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}))
+    volume = release.kubelet.work / f"claim-{claim['metadata']['uid']}"
+    volume.mkdir()
+    shutil.copyfile(file, volume / file.name)
+    release.install(1, recovery={"file": file.name, "volume": {"persistentVolumeClaim": {"claimName": "snapshots"}}})
+    assert release.mmapctl("get", "color").strip() == "blue"
+
+
+def restore_files(release: Release) -> None:
+    snapshot, backup = release.folder / "snapshot.db", release.folder / "monday.backup"
+    with Etcd(install.etcd(), logs=LOGS) as etcd:
+        for command in ("put", "color", "blue"), ("snapshot", "save", snapshot):
+            run(install.etcdctl(), f"--endpoints={etcd.urls[0]}", *command)
+    restore_a_file(release, snapshot)
+    (release.folder / "ca.crt").write_text(release.secret(f"{NAME}-tls")["ca.crt"])
+    release.shell(f"mmapctl backup {backup} --endpoint=https://{release.host}:3001 --cacert=ca.crt --token={release.token}")
+    release.helm("uninstall", NAME, "--wait")
+
+    copy = release.neighbour("copy")
+    restore_a_file(copy, backup)
+    copy.mmapctl("put", "color", "green")
+    copy.delete_pods(1)
+    copy.settle(1)
+    copy.upgrade("--wait", "--set", "recovery.file=,replicas=3")
+    copy.settle(3)
+    assert copy.mmapctl("get", "color").strip() == "green"
+    copy.helm("uninstall", NAME, "--wait")
+
+
+def recover_to_an_earlier_point(release: Release) -> None:
+    """Rehearses first, in releases that only read the archive."""
+    keys = {"AWS_ACCESS_KEY_ID": harness.KEY_ID, "AWS_SECRET_ACCESS_KEY": harness.SECRET}
+    bucket = {"endpoint": f"http://{GATEWAY}:8333", "credentialsSecret": "s3"}
+    url = "s3://backups/original"
+    with harness.SeaweedFs(Path(tempfile.mkdtemp(dir=release.kubelet.work))):
+        release.create_secret("s3", keys)
+        release.install(3, backup=bucket | {"url": url})
+        release.mmapctl("put", "color", "blue")
+        point = f"{release.get('/v1/status')['cluster_id']}@{wait_for_backup(release)}"
+        release.mmapctl("put", "color", "green")
+        wait_for_backup(release)
+        for color, cluster in ("green", ""), ("blue", point):
+            copy = release.neighbour(color)
+            copy.create_secret("s3", keys)
+            copy.install(1, backup=bucket, recovery={"archive": url, "cluster": cluster})
+            assert copy.mmapctl("get", "color").strip() == color
+            copy.helm("uninstall", NAME, "--wait")
+        release.upgrade("--no-hooks", "--set", f"recovery.cluster={point}")
+        release.delete_pods(1, 2, 3)
+        release.wait(lambda: release.get("/v1/keys/color") == "blue", "the cluster has the earlier point")
+        release.settle(3)
+        release.helm("uninstall", NAME, "--wait")
+
+
+def restart_with_cached_names(release: Release, *, drain: bool) -> None:
+    """Pod 1 has pod 3's old address for 30 s. The leader, pod 2, stops next and then finds no machine."""
+    release.install(3)
+    release.mmapctl("leader", "--transfer", "2")
+    release.kubelet.network.caches[release.namespace, f"{NAME}-1"] = {}
+    release.kubelet.unschedulable.add((release.namespace, f"{NAME}-2"))
+    writer = Writer(release)
+    if drain:
+        for pod in f"{NAME}-3", f"{NAME}-2":
+            path = f"/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction"
+            eviction = named(pod, apiVersion="policy/v1", kind="Eviction")
+            release.wait(partial(release.cluster.call, "POST", path, eviction), f"the budget allows evicting {pod}")
+    else:
+        release.upgrade(image={"tag": "next"})
+    release.wait(lambda: (pod := release.pods().get(2)) and pod["status"]["phase"] == "Pending", "pod 2 is Pending")
+    writer.check()
+    writer.stopped.set()
+    assert writer.longest_pause() < 10, f"writes paused for {writer.longest_pause():.0f} s"
+    release.wait(lambda: 'alarm="peer-silent"} 1' in release.get("/metrics"), "the metrics show the missing member")
+    release.helm("uninstall", NAME, "--wait")
+
+
+def upgrade_from_the_previous_release(release: Release) -> None:
+    run("git", "archive", f"--output={release.folder}/chart.tar", f"{PREVIOUS_COMMIT}:deploy/helm")
+    release.shell("tar -xf chart.tar")
+    release.install(3, release.folder / "mmapd")
+    writer = Writer(release)
+    writer.check()
+    # With this flag, the values that the old chart lacks have no defaults.
+    release.helm("upgrade", NAME, tools.CHART, "--reuse-values", "--wait")
+    release.settle(3)
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {f"mmapd:{VERSION}"}
+    writer.check()
+    writer.stopped.set()
+    assert writer.longest_pause() < 10, f"writes paused for {writer.longest_pause():.0f} s"
+    release.wait(release.test, "`helm test` passes")
+    release.helm("uninstall", NAME, "--wait")
+
+
+SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "whole-life": (whole_life, tools.HELM_4),
     "etcd-with-password": (etcd_with_password, tools.HELM_3),
     "etcd-without-password": (etcd_without_password, tools.HELM_3),
     "quorum-guard": (upgrade_while_a_pod_is_down, tools.HELM_3),
     "gitops": (rendered_with_own_secrets, tools.HELM_4),
+    "rollback": (roll_back_a_stopped_cluster, tools.HELM_4),
+    "rollback-to-open": (roll_back_to_open, tools.HELM_3),
+    "service-accounts": (log_in_with_a_service_account, tools.HELM_4),
+    "credentials": (replace_credentials, tools.HELM_3),
+    "files": (restore_files, tools.HELM_4),
+    "earlier-point": (recover_to_an_earlier_point, tools.HELM_3),
+    "rollout": (partial(restart_with_cached_names, drain=False), tools.HELM_4),
+    "drain": (partial(restart_with_cached_names, drain=True), tools.HELM_4),
+    "previous-release": (upgrade_from_the_previous_release, tools.HELM_3),
 }
 
 
@@ -351,9 +584,12 @@ def main() -> None:
     parser.add_argument("mmapd", type=Path)
     parser.add_argument("mmapctl", type=Path)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=", ".join(SCENARIOS))
+    parser.add_argument("--previous", type=Path, help=f"mmapd {PREVIOUS}, for the scenario previous-release")
     arguments = parser.parse_args()
     if unknown := set(arguments.scenarios) - SCENARIOS.keys():
         parser.error(f"there is no scenario {', '.join(unknown)}")
+    if "previous-release" in (arguments.scenarios or SCENARIOS) and not arguments.previous:
+        parser.error("the scenario previous-release needs --previous")
     # Downloads come first, because the namespace has no route to anywhere.
     programs = with_kubernetes.prepare()
     helms = {version: tools.helm(version) for _, version in SCENARIOS.values()}
@@ -373,10 +609,17 @@ def main() -> None:
         shutil.copy(arguments.mmapctl, binaries / "mmapctl")
         built = image.unpack(binaries, work / "image")
         cluster = Cluster(stack.enter_context(Mmapd(binaries / "mmapd", logs=LOGS)), programs, stack)
-        with_kubernetes.start(cluster, compaction="5m", controllers=CONTROLLERS)
-        # No earlier release has automatic membership, so the upgrade goes to another tag of the same files.
+        run("openssl", "req", "-x509", "-key", "key", "-CA", "cert", "-CAkey", "key", "-subj", "/CN=kubernetes",
+            "-addext", "subjectAltName=DNS:kubernetes.default.svc", "-addext", "basicConstraints=CA:FALSE",
+            "-out", "service.crt", cwd=cluster.folder)
+        with_kubernetes.start(cluster, compaction="5m", controllers=CONTROLLERS, flags=("--tls-sni-cert-key=service.crt,key",))
         images = dict.fromkeys([f"mmapd:{VERSION}", "mmapd:next", f"registry.example/mmapd:{VERSION}"], built)
+        if arguments.previous:
+            previous = shutil.copytree(binaries, work / "previous")
+            shutil.copy(arguments.previous, previous / "mmapd")
+            images[f"mmapd:{PREVIOUS}"] = image.unpack(previous, work / "previous-image")
         kubelet = Kubelet(cluster, Network(cluster, work), images, work, LOGS)
+        forward((GATEWAY, 8333), lambda: ("127.0.0.1", 8333))
         # Runs before the API server is killed.
         stack.callback(api.STOPPING.set)
         for name in arguments.scenarios or SCENARIOS:

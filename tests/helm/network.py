@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,8 @@ from tests.support.commands import run
 # The machine's address on the pods' bridge. It serves DNS.
 GATEWAY = "10.244.0.1"
 DOMAIN = "cluster.local"
+# CoreDNS's default in Kubernetes, also for names that do not exist.
+CACHE_SECONDS = 30
 Address = tuple[str, int]
 
 
@@ -55,25 +58,31 @@ class Network:
         # For `ip netns`.
         run("mount", "-t", "tmpfs", "tmpfs", "/run")
         run("ip", "link", "add", "name", "pods", "address", "02:00:00:00:00:01", "type", "bridge")
-        run("ip", "address", "add", f"{GATEWAY}/24", "dev", "pods")
+        run("ip", "address", "add", f"{GATEWAY}/16", "dev", "pods")
         run("ip", "link", "set", "pods", "up")
         # The test resolves names like a pod.
         (work / "resolv.conf").write_text(resolv_conf("default"))
         run("mount", "--bind", work / "resolv.conf", "/etc/resolv.conf")
         self.numbers = itertools.count(2)
+        self.api_server = ("127.0.0.1", cluster.port)
+        # The namespace and name of the pod at each address.
+        self.pods: dict[str, tuple[str, str]] = {}
+        # The name caches of these pods' machines, with each answer's expiry. Other pods get current answers.
+        self.caches: dict[tuple[str, str], dict[str, tuple[float, list[str]]]] = {}
         self.services = Watched(cluster, "/api/v1/services")
         self.slices = Watched(cluster, "/apis/discovery.k8s.io/v1/endpointslices")
         background(self.serve_names)
         background(self.serve_services)
 
-    def attach(self, name: str) -> str:
+    def attach(self, name: str, pod: tuple[str, str]) -> str:
         """Creates a network namespace, and returns its address. No address is used twice."""
         number = next(self.numbers)
-        address = f"10.244.0.{number}"
+        address = str(IPv4Address("10.244.0.0") + number)
+        self.pods[address] = pod
         run("ip", "netns", "add", name)
         run("ip", "-batch", "-", typed=f"link add name pod{number} type veth peer name eth0 netns {name}\n"
                                        f"link set pod{number} master pods up\n")
-        run("ip", "-netns", name, "-batch", "-", typed=f"link set lo up\naddress add {address}/24 dev eth0\n"
+        run("ip", "-netns", name, "-batch", "-", typed=f"link set lo up\naddress add {address}/16 dev eth0\n"
                                                        f"link set eth0 up\nroute add default via {GATEWAY}\n")
         return address
 
@@ -98,6 +107,13 @@ class Network:
                         if host in ([], [endpoint.get("hostname")])]
         return []
 
+    def resolve_for(self, client: str, labels: list[str]) -> list[str]:
+        cache = self.caches.get(self.pods.get(client, ("", "")), {})
+        name = ".".join(labels)
+        if name not in cache or cache[name][0] < time.monotonic():
+            cache[name] = (time.monotonic() + CACHE_SECONDS, self.resolve(labels))
+        return cache[name][1]
+
     def serve_names(self) -> None:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
             server.bind((GATEWAY, 53))
@@ -108,7 +124,7 @@ class Network:
                 while query[at]:
                     labels.append(query[at + 1:at + 1 + query[at]].decode().lower())
                     at += 1 + query[at]
-                addresses = self.resolve(labels)
+                addresses = self.resolve_for(client[0], labels)
                 flags = 0x8580 if addresses else 0x8583
                 is_ipv4 = query[at + 1:at + 3] == b"\0\1"
                 records = [struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address)
@@ -131,6 +147,8 @@ class Network:
             time.sleep(0.2)
 
     def choose(self, namespace: str, service: str, port: str) -> Address:
+        if (namespace, service) == ("default", "kubernetes"):
+            return self.api_server
         if not (endpoints := self.endpoints(namespace, service)):
             raise ConnectionRefusedError(f"{service} has no ready endpoint")
         endpoint, ports = random.choice(endpoints)

@@ -38,6 +38,12 @@ class Release:
         self.cluster.call("POST", "/api/v1/namespaces", {
             "metadata": {"name": namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
         self.wait(lambda: self.cluster.get(f"/api/v1/namespaces/{namespace}/serviceaccounts/default"), "a namespace")
+        self.cluster.call("POST", f"/api/v1/namespaces/{namespace}/configmaps",
+                          named("kube-root-ca.crt", data={"ca.crt": (self.cluster.folder / "cert").read_text()}))
+        self.programs = (helm, binaries)
+
+    def neighbour(self, suffix: str) -> "Release":
+        return Release(self.kubelet, *self.programs, f"{self.namespace}-{suffix}")
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         self.cluster.wait(condition, what)
@@ -50,6 +56,12 @@ class Release:
 
     def kubectl(self, *arguments: str, typed: str = "") -> str:
         return run("kubectl", f"--namespace={self.namespace}", *arguments, env=self.env, typed=typed)
+
+    def install(self, replicas: int, chart: Path = CHART, **values: object) -> None:
+        self.helm("install", NAME, chart, "--wait", "--wait-for-jobs", f"--set=replicas={replicas}", "--values=-",
+                  typed=json.dumps(values))
+        self.load_credentials()
+        self.settle(replicas)
 
     def upgrade(self, *flags: str, **values: object) -> None:
         self.helm("upgrade", NAME, CHART, "--reset-then-reuse-values", "--values=-", *flags, typed=json.dumps(values))
@@ -77,7 +89,11 @@ class Release:
         self.wait(lambda: not old & self.uids(), "the old pods are gone")
 
     def signal(self, node: int, number: int) -> None:
-        self.kubelet.signal(self.namespace, f"{NAME}-{node}", number)
+        self.kubelet.worker(self.namespace, f"{NAME}-{node}").signal(number)
+
+    def mmapctl(self, *arguments: str) -> str:
+        """Runs it in the first member's pod."""
+        return self.kubelet.worker(self.namespace, f"{NAME}-1").execute("mmapctl", *arguments)
 
     def node_host(self, node: int) -> str:
         return f"{NAME}-{node}.{NAME}.{self.namespace}.svc"
@@ -140,6 +156,7 @@ class Writer:
         self.acknowledged: list[str] = []
         # Writes that had not been backed up when all volumes were deleted.
         self.excused: set[str] = set()
+        self.times = [time.monotonic()]
         self.stopped = threading.Event()
         background(self.write)
 
@@ -151,6 +168,7 @@ class Writer:
             try:
                 self.release.request("PUT", f"/v1/keys/{key}", key)
                 self.acknowledged.append(key)
+                self.times.append(time.monotonic())
             except Refused as error:
                 assert error.status >= 500, f"a write was rejected: {error}"
             except ssl.SSLCertVerificationError:
@@ -159,6 +177,9 @@ class Writer:
                 pass
             # Leaves CPU for the cluster.
             time.sleep(0.05)
+
+    def longest_pause(self) -> float:
+        return max(after - before for before, after in itertools.pairwise([*self.times, time.monotonic()]))
 
     def check(self) -> None:
         """Waits for more writes, then looks for all that were acknowledged."""
