@@ -73,12 +73,13 @@ tls:
     issuerRef: {}
 
 backup:
-  # s3://BUCKET/PREFIX. Empty disables continuous backups.
+  # s3://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX or gs://BUCKET/PREFIX. Empty disables continuous backups.
   url: ""
-  # The URL of another service than Amazon S3.
+  # The URL of another server than the cloud's own.
   endpoint: ""
   region: ""
-  # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Restart the pods after changing it.
+  # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, with `AZURE_STORAGE_KEY`, or with
+  # `GOOGLE_SERVICE_ACCOUNT_KEY`. Restart the pods after changing it.
   credentialsSecret: ""
   # Public `age` keys to encrypt backups to.
   encryptTo: []
