@@ -117,7 +117,7 @@ etcd:
 
 service:
   type: ClusterIP
-  # ClientIP keeps a dashboard on one node. That is the default, except for a LoadBalancer, because AWS needs None.
+  # ClientIP keeps a dashboard on one node. That is the default, except for a new LoadBalancer, because AWS needs None.
   sessionAffinity: ""
   annotations: {}
 

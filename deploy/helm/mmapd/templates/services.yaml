@@ -26,7 +26,12 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  sessionAffinity: {{ .Values.service.sessionAffinity | default (ternary "None" "ClientIP" (eq .Values.service.type "LoadBalancer")) }}
+  {{- $affinity := "ClientIP" }}
+  {{- if eq .Values.service.type "LoadBalancer" }}
+    {{- $old := (lookup "v1" "Service" .Release.Namespace (printf "%s-client" $name)).spec | default dict }}
+    {{- $affinity = ternary $old.sessionAffinity "None" (eq ($old.type | default "") "LoadBalancer") }}
+  {{- end }}
+  sessionAffinity: {{ .Values.service.sessionAffinity | default $affinity }}
   selector:
     {{- include "mmapd.memberLabels" . | nindent 4 }}
   ports:
