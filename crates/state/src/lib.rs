@@ -79,7 +79,7 @@ pub use view::{Item, LeaseView, LockView, View, keys};
 use bytes::Bytes;
 
 use command::codec;
-use keys::prefetch::prefetch;
+use keys::prefetch::{growing_groups, prefetch};
 use marks::Mark;
 use raft::types::{EntryKind, Rules};
 use state::{Current, State};
@@ -125,7 +125,7 @@ pub fn apply_some(
     mut is_enough: impl FnMut(u64) -> bool,
     mut done: impl FnMut(&Entry, Option<Applied>, u64),
 ) -> Result<(), StoreError> {
-    for group in entries.chunks(PREFETCH_KEYS) {
+    for group in growing_groups(entries) {
         let requests: Vec<Option<Request>> = group.iter().map(request_of).collect();
         prefetch(txn, requests.iter().filter_map(|request| request.as_ref()?.command.likely_key()));
         for (entry, request) in group.iter().zip(&requests) {

@@ -18,8 +18,7 @@ const COSTLY_TICKS: u64 = 40;
 /// Tells the core, which reads no clock, that a step is taking too long. Waiting for a page counts
 /// as no work, so with a cold cache a few hundred entries could outlast the election timeout.
 ///
-/// It is asked between entries. It cannot interrupt a large entry, or the prefetch of
-/// [`store::PREFETCH_KEYS`] keys.
+/// It is asked between entries. It cannot interrupt a large entry, or the prefetch of a group.
 pub trait StepTimer: Send + std::fmt::Debug {
     /// Whether the step that began at `start` must yield. The result changes no replicated state.
     fn is_overdue(&mut self, start: Now) -> bool;

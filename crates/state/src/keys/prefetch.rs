@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use crate::command::{Command, Op};
 use crate::history::{Event, NOWHERE, event_key, link_horizon};
 use crate::record::Record;
-use store::{Tree, Txn};
+use store::{PREFETCH_KEYS, Tree, Txn};
 
 /// Below this many keys, their pages and newest events fit in the CPU cache.
 const CACHED_KEYS: u64 = if cfg!(test) { 1 } else { 2000 };
@@ -29,6 +29,18 @@ impl Op {
     pub(crate) fn written_key(&self) -> Option<&[u8]> {
         if let Self::Put { key, .. } = self { Some(key) } else { None }
     }
+}
+
+/// Splits entries into the groups that are prefetched together. A prefetch cannot be interrupted,
+/// and may read several uncached pages for each key. So the first group is small, and a slow step
+/// ends before it reaches a large one.
+pub(crate) fn growing_groups<T>(mut entries: &[T]) -> impl Iterator<Item = &[T]> {
+    let mut len = PREFETCH_KEYS / 4;
+    std::iter::from_fn(move || {
+        let (group, rest) = entries.split_at(len.min(entries.len()));
+        (entries, len) = (rest, PREFETCH_KEYS.min(2 * len));
+        (!group.is_empty()).then_some(group)
+    })
 }
 
 /// Reads the records of these keys, and the events that their next events will be linked to.
@@ -54,4 +66,13 @@ pub(crate) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8
         });
     });
     txn.prefetch(Tree::History, &jumps, |_| {});
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn groups_start_small_and_cover_all_entries() {
+        let lens: Vec<_> = super::growing_groups(&[0; 90]).map(<[u8]>::len).collect();
+        assert_eq!(lens, [8, 16, 32, 32, 2]);
+    }
 }
