@@ -40,6 +40,9 @@ const CHAIN_MAX: u8 = 10;
 const DROPS_PER_CHANGE: usize = 16;
 /// The most patches that one step of the merge drops.
 const DROPS_MAX: usize = 2048;
+/// A batch stops merging after this many first reads of a page. The siblings of one leaf have
+/// hundreds of scattered patches, and with a cold cache, reading them would delay the heartbeats.
+const FIRST_READS_MAX: usize = 32;
 
 impl<B: PageSource> TreeWriter<'_, B> {
     /// Overwrites a value with a patch. Returns `false` and changes nothing if that is impossible,
@@ -172,22 +175,28 @@ impl TreeWriter<'_, Snapshot> {
     /// which is zero or negative.
     pub(super) fn roll(&mut self, root: &mut Root, mut due: i64) -> Result<i64, StoreError> {
         let unmerged = (root.entries / UNMERGED_PART).max(root.entries.min(UNMERGED_MIN));
-        while due > 0 && self.patches.log.entries > unmerged {
-            let (merged, oldest) = self.oldest_patched_leaf()?;
+        let limit = self.first_reads() + FIRST_READS_MAX;
+        while due > 0 && self.patches.log.entries > unmerged && self.first_reads() < limit {
+            let (merged, oldest) = self.oldest_patched_leaf(limit)?;
             self.change_internal(|it| &mut it.log, |work, log| work.delete_first(log, merged))?;
             due -= i64::try_from(merged / DROPS_PER_CHANGE).expect("a small number");
             match oldest {
-                Some(leaf) => due -= CHANGES_PER_LEAF * self.merge_siblings(root, leaf)?,
+                Some(leaf) => due -= CHANGES_PER_LEAF * self.merge_siblings(root, leaf, limit)?,
                 None => due -= 1,
             }
         }
         Ok(due.min(0))
     }
 
+    fn first_reads(&self) -> usize {
+        self.base.pin.map().first_reads()
+    }
+
     /// Counts the merged patches at the front of the log, and returns the leaf of the next patch.
-    fn oldest_patched_leaf(&self) -> Result<(usize, Option<u64>), StoreError> {
+    fn oldest_patched_leaf(&self, reads_limit: usize) -> Result<(usize, Option<u64>), StoreError> {
         let (mut cursor, mut merged) = (self.log_cursor(false), 0);
         while merged < DROPS_MAX
+            && self.first_reads() < reads_limit
             && let Some((key, value)) = cursor.next()?
         {
             let (number, Patch { leaf, previous, .. }) =
@@ -209,7 +218,12 @@ impl TreeWriter<'_, Snapshot> {
     }
 
     /// Merges the patches of `leaf` and of its siblings. Returns how many leaves that rewrote.
-    fn merge_siblings(&mut self, root: &mut Root, leaf: u64) -> Result<i64, StoreError> {
+    fn merge_siblings(
+        &mut self,
+        root: &mut Root,
+        leaf: u64,
+        reads_limit: usize,
+    ) -> Result<i64, StoreError> {
         // The leaf's checksum is in its parent, which is not known yet. So the key is only a hint,
         // and reading it must not mark the page as verified.
         let first = self.base.pin.bytes(leaf, PAGE).and_then(|(bytes, _)| View::new(bytes).leaf(0));
@@ -221,6 +235,9 @@ impl TreeWriter<'_, Snapshot> {
         let mut leaves = 1;
         if let Some(&(branch, _)) = path.last() {
             for index in 0..View::new(self.page(branch, 0)?).count() {
+                if self.first_reads() >= reads_limit {
+                    break;
+                }
                 leaves += i64::from(self.merge_child(branch, index)?);
             }
         }

@@ -585,6 +585,7 @@ pub struct PageMap {
     limbo: Mutex<VecDeque<Limbo>>,
     /// Set when a reader finds a corrupt page.
     suspect: AtomicBool,
+    first_reads: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -644,6 +645,7 @@ impl PageMap {
             pins: Mutex::default(),
             limbo: Mutex::default(),
             suspect: AtomicBool::new(false),
+            first_reads: AtomicUsize::new(0),
         };
         for page in in_file {
             assert!(map.backed(page, 1), "a page beyond the end of the file");
@@ -662,6 +664,12 @@ impl PageMap {
         if let Some(slot) = self.slot(page) {
             let _ = slot.compare_exchange(VERIFIED, FILE, Ordering::AcqRel, Ordering::Relaxed);
         }
+    }
+
+    /// How many pages were read from the file for the first time. Each may have waited for the disk.
+    #[must_use]
+    pub fn first_reads(&self) -> usize {
+        self.first_reads.load(Ordering::Relaxed)
     }
 
     /// Did a reader find a corrupt page?
@@ -953,6 +961,7 @@ impl Pin {
 
     /// Records that the checksum of a page in the file matches.
     pub fn set_verified(&self, page: u64) {
+        self.map.first_reads.fetch_add(1, Ordering::Relaxed);
         if let Some(slot) = self.map.slot(page) {
             // This fails if the page left the file or if another reader was faster. Both are fine.
             let _ = slot.compare_exchange(FILE, VERIFIED, Ordering::AcqRel, Ordering::Relaxed);

@@ -110,6 +110,33 @@ fn values_survive_merges_deletions_rollbacks_and_restarts() {
     }
 }
 
+#[test]
+fn after_a_restart_a_write_reads_few_pages_and_the_merge_keeps_up() {
+    let mut store = Store::filled(20_000, Rules(7));
+    for _ in 0..100 {
+        store.overwrite(200, 0);
+        store.checkpoint();
+    }
+    let patch_bytes = store.patch_bytes();
+    store.disk = store.disk.image(Survival::None);
+    store.db = empty_db_on(Arc::new(store.disk.clone()));
+    for write in 1..=4000 {
+        let before = store.db.first_reads();
+        store.overwrite(1, 0);
+        let reads = store.db.first_reads() - before;
+        assert!(reads < 64, "{reads} pages");
+        if write % 200 == 0 {
+            store.checkpoint();
+        }
+    }
+    let (reads, after) = (store.db.first_reads(), store.patch_bytes());
+    assert!(
+        reads > 500 && after < patch_bytes * 3 / 2,
+        "{reads} reads, {patch_bytes} to {after} bytes"
+    );
+    store.verify();
+}
+
 /// A branch's first leaf is joined with its right sibling, and all others with their left one.
 #[test]
 fn joined_leaves_keep_the_patches_of_both() {
