@@ -7,6 +7,8 @@
 |-------------------|------------------------------------------------------------------------|
 | `*.deb`           | for Debian and Ubuntu: programs, service, manuals, completions         |
 | `*.tar.gz`        | the programs and the manual, for any Linux                             |
+| `*.whl`           | the programs for pip, as `mmapd-server`                                |
+| `*.tgz`           | the programs for npm, as `mmapd-server-PLATFORM`                       |
 | `*.oci.tar`       | an image, for `podman load`, `docker load` and `skopeo copy`           |
 | `*.debug`         | what debuggers and profilers want to know about the programs           |
 | `*.cdx.json`      | the crates and libraries that are linked in, as CycloneDX               |
@@ -18,6 +20,7 @@ make the same bytes. Needs cargo, git, npm, binutils, dpkg and the static C libr
 """
 
 import argparse
+import base64
 import datetime
 import email.utils
 import gzip
@@ -29,10 +32,12 @@ import pathlib
 import re
 import shlex
 import shutil
+import stat
 import subprocess
 import tarfile
 import tempfile
 import tomllib
+import zipfile
 from typing import Any, NamedTuple
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
@@ -45,6 +50,14 @@ LICENCES = ("LICENSE", "LICENSE-APACHE", "LICENSE-MIT")
 # The manual, and the files that operators need with it. They keep their paths.
 DOCUMENTS = ("README.md", "config.toml", "docs", "deploy/README.md", "deploy/grafana/mmapd.json", "deploy/haproxy",
              "deploy/prometheus/alerts.yml", "deploy/prometheus/prometheus.yml", "deploy/systemd", "deploy/tokens.toml")
+# For each system and architecture: the wheel's platform tags, and npm's `os` and `cpu`.
+# A static binary runs with any C library.
+PLATFORMS = {
+    ("linux", "amd64"): (("manylinux_2_17_x86_64", "musllinux_1_1_x86_64"), "linux", "x64"),
+    ("linux", "arm64"): (("manylinux_2_17_aarch64", "musllinux_1_1_aarch64"), "linux", "arm64"),
+    ("macos", "arm64"): (("macosx_11_0_arm64",), "darwin", "arm64"),
+}
+SUMMARY = "The binaries mmapd and mmapctl of the mmapd key-value store"
 
 
 def run(*command: object, env: dict[str, str] | None = None) -> str:
@@ -216,14 +229,65 @@ def documents() -> dict[str, bytes]:
     return {path: (ROOT / path).read_bytes() for path in paths}
 
 
+def program_entries(directory: str, folder: pathlib.Path) -> list[Entry]:
+    return [Entry(f"{directory}/{name}", 0o755, (folder / name).read_bytes()) for name in PROGRAMS]
+
+
+def licence_entries(directory: str, third_party: str) -> list[Entry]:
+    own = [Entry(f"{directory}/{name}", 0o644, (ROOT / name).read_bytes()) for name in LICENCES]
+    return [*own, Entry(f"{directory}/LICENSE-THIRD-PARTY", 0o644, third_party.encode())]
+
+
 def tarball(release: Release, folder: pathlib.Path, third_party: str) -> None:
     top = release.name
-    entries = [Entry(top, 0o755)]
-    entries += [Entry(f"{top}/{name}", 0o755, (folder / name).read_bytes()) for name in PROGRAMS]
-    entries += [Entry(f"{top}/{name}", 0o644, (ROOT / name).read_bytes()) for name in (*LICENCES, "CHANGELOG.md")]
-    entries.append(Entry(f"{top}/LICENSE-THIRD-PARTY", 0o644, third_party.encode()))
+    entries = [Entry(top, 0o755), *program_entries(top, folder), *licence_entries(top, third_party)]
+    entries.append(Entry(f"{top}/CHANGELOG.md", 0o644, (ROOT / "CHANGELOG.md").read_bytes()))
     entries += [Entry(f"{top}/{path}", 0o644, content) for path, content in documents().items()]
     (OUT / f"{top}.tar.gz").write_bytes(pack(archive(entries, release.time)))
+
+
+def wheel(release: Release, folder: pathlib.Path, third_party: str) -> None:
+    """The binaries are the wheel's scripts, so no Python process stands between them and their signals."""
+    tags, _, _ = PLATFORMS[release.system, release.architecture]
+    name = f"mmapd_server-{release.version}"
+    info = f"{name}.dist-info"
+    licences = licence_entries(f"{info}/licenses", third_party)
+    metadata = ["Metadata-Version: 2.4", "Name: mmapd-server", f"Version: {release.version}", f"Summary: {SUMMARY}",
+                f"License-Expression: {release.about['license']}",
+                *(f"License-File: {os.path.basename(entry.path)}" for entry in licences)]
+    about = ["Wheel-Version: 1.0", "Generator: mmapd", "Root-Is-Purelib: false", *(f"Tag: py3-none-{tag}" for tag in tags)]
+
+    def text(file: str, lines: list[str]) -> Entry:
+        return Entry(f"{info}/{file}", 0o644, "".join(f"{line}\n" for line in lines).encode())
+
+    def record(path: str, content: bytes) -> str:
+        digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).rstrip(b"=").decode()
+        return f"{path},sha256={digest},{len(content)}"
+
+    entries = [*program_entries(f"{name}.data/scripts", folder), *licences, text("METADATA", metadata), text("WHEEL", about)]
+    entries.append(text("RECORD", [*(record(entry.path, entry.content or b"") for entry in entries), f"{info}/RECORD,,"]))
+    time = datetime.datetime.fromtimestamp(release.time, datetime.UTC).timetuple()[:6]
+    with zipfile.ZipFile(OUT / f"{name}-py3-none-{'.'.join(tags)}.whl", "w") as file:
+        for entry in entries:
+            member = zipfile.ZipInfo(entry.path, time)
+            # pip ignores the mode of a member that is not marked as a regular file.
+            member.external_attr = (stat.S_IFREG | entry.mode) << 16
+            file.writestr(member, entry.content or b"", zipfile.ZIP_DEFLATED)
+
+
+def npm(release: Release, folder: pathlib.Path, third_party: str) -> None:
+    """The package has no install script. `mmapd/testing` finds it by its name."""
+    _, system, cpu = PLATFORMS[release.system, release.architecture]
+    name = f"mmapd-server-{system}-{cpu}"
+    manifest = {
+        "name": name, "version": release.version, "description": SUMMARY, "license": release.about["license"],
+        "os": [system], "cpu": [cpu], "bin": {program: f"bin/{program}" for program in PROGRAMS},
+        # Yarn would otherwise leave the binaries in a zip file.
+        "preferUnplugged": True,
+    }
+    entries = [Entry("package/package.json", 0o644, f"{json.dumps(manifest, indent=2)}\n".encode()),
+               *program_entries("package/bin", folder), *licence_entries("package", third_party)]
+    (OUT / f"{name}-{release.version}.tgz").write_bytes(pack(archive(entries, release.time)))
 
 
 def image_contents(folder: pathlib.Path, third_party: str) -> tuple[list[Entry], dict[str, Any]]:
@@ -237,7 +301,7 @@ def image_contents(folder: pathlib.Path, third_party: str) -> tuple[list[Entry],
 
     licences = "".join((ROOT / name).read_text() + "\n" for name in LICENCES) + third_party
     entries = [Entry(path, 0o755) for path in ("usr", "usr/local", "usr/local/bin")]
-    entries += [Entry(f"usr/local/bin/{name}", 0o755, (folder / name).read_bytes()) for name in PROGRAMS]
+    entries += program_entries("usr/local/bin", folder)
     entries += [Entry(path, 0o755) for path in ("usr/share", "usr/share/doc", "usr/share/doc/mmapd")]
     entries.append(Entry("usr/share/doc/mmapd/copyright", 0o644, licences.encode()))
     # Where programs look for the authorities that sign certificates of public servers. Not the list of
@@ -382,7 +446,8 @@ def main() -> None:
         linked = crates()
         (OUT / f"mmapd-{release.version}.cdx.json").write_text(components(release, linked, bundled))
         third_party = f"{notices(linked)}\n{bundled}"
-        for make in (tarball, image, deb):
+        repacks = (wheel, npm) if (release.system, release.architecture) in PLATFORMS else ()
+        for make in (tarball, image, deb, *repacks):
             make(release, folder, third_party)
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(OUT.iterdir())]
     (OUT / "SHA256SUMS").write_text("".join(sums))

@@ -1,4 +1,4 @@
-"""Builds the tarball for macOS in target/packages, on a Mac with Apple silicon:
+"""Builds the tarball, the wheel and the npm package for macOS in target/packages, on a Mac with Apple silicon:
 
     python3 -m deploy.packages.macos
 
@@ -24,7 +24,9 @@ def main() -> None:
                          "--message-format", "json-render-diagnostics", env=env)
     build.OUT.mkdir(parents=True, exist_ok=True)
     release = build.Release(about["version"], commit, int(time), author, "arm64", about, "macos")
-    build.tarball(release, target / "dist", f"{build.notices(build.crates())}\n{build.dashboard_licences(messages)}")
+    third_party = f"{build.notices(build.crates())}\n{build.dashboard_licences(messages)}"
+    for make in (build.tarball, build.wheel, build.npm):
+        make(release, target / "dist", third_party)
 
 
 if __name__ == "__main__":

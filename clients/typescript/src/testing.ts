@@ -3,12 +3,13 @@
 import { spawn } from "node:child_process";
 import { rmSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { Client, ConfigError, UnavailableError } from "./index.js";
 
 export interface NodeOptions {
-  /** The path of the binary. The default is `mmapd` in PATH. */
+  /** The path of the binary. The default is that of the package `mmapd-server-OS-CPU`, or else `mmapd` in PATH. */
   binary?: string;
   /** Settings, such as `{ MMAPD_WATCH__PROGRESS: "1s" }`. This process's own `MMAPD_*` variables are ignored. */
   env?: Record<string, string>;
@@ -28,8 +29,22 @@ function cleanUp(): void {
   for (const each of cleanups) each();
 }
 
+const SERVER_PACKAGE = `mmapd-server-${process.platform}-${process.arch}`;
+
+/** The application depends on the server's package, so the search starts at its directory and its main script. */
+function packagedBinary(): string | undefined {
+  for (const origin of ["package.json", ...process.argv.slice(1, 2)]) {
+    try {
+      return createRequire(resolve(origin)).resolve(`${SERVER_PACKAGE}/bin/mmapd`);
+    } catch {
+      // The package is not installed there.
+    }
+  }
+  return undefined;
+}
+
 /** Starts an empty node on a free loopback port, with its data in a temporary directory. */
-export async function startNode({ binary = "mmapd", env }: NodeOptions = {}): Promise<TestNode> {
+export async function startNode({ binary = packagedBinary() ?? "mmapd", env }: NodeOptions = {}): Promise<TestNode> {
   const cwd = await mkdtemp(join(tmpdir(), "mmapd-"));
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("MMAPD_"));
   const child = spawn(binary.includes("/") ? resolve(binary) : binary, ["--listen=127.0.0.1:0", "--log-level=info"], {
@@ -67,7 +82,7 @@ export async function startNode({ binary = "mmapd", env }: NodeOptions = {}): Pr
       };
       child.stderr.setEncoding("utf8").on("data", read);
       child.on("error", (cause) =>
-        failed(new ConfigError(`cannot run ${binary}; install mmapd, or give its path`, { cause })),
+        failed(new ConfigError(`cannot run ${binary}; install ${SERVER_PACKAGE}, or give its path`, { cause })),
       );
       exited.then(() => failed(new UnavailableError(`mmapd did not start:\n${log}`)));
     });

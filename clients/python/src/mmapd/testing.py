@@ -8,6 +8,7 @@ import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
+from importlib import metadata
 from pathlib import Path
 from typing import Self
 
@@ -16,18 +17,31 @@ from . import Client, ConfigError, Unavailable
 __all__ = ["Node"]
 
 
+def _packaged(name: str) -> str | None:
+    """The binary of the package `mmapd-server`, whose directory need not be in `PATH`."""
+    try:
+        package = metadata.distribution("mmapd-server")
+    except metadata.PackageNotFoundError:
+        return None
+    recorded = [file.locate() for file in package.files or () if file.name == name]
+    # `pip install --target` moves the binaries to `bin` without updating the record.
+    candidates = [package.locate_file(f"bin/{name}"), *recorded]
+    return next((found for path in candidates if (found := shutil.which(str(path)))), None)
+
+
 class Node:
     """Starts a node on a free loopback port, with its data in a temporary directory.
 
+    By default it runs the binary of `mmapd[server]`, or else `mmapd` in `PATH`.
     `env` holds settings, such as `{"MMAPD_WATCH__PROGRESS": "1s"}`. The caller's own `MMAPD_*` variables are ignored.
     """
 
     url: str
 
     def __init__(self, binary: str | os.PathLike[str] = "mmapd", *, env: Mapping[str, str] | None = None) -> None:
-        found = shutil.which(binary)
+        found = (_packaged("mmapd") if binary == "mmapd" else None) or shutil.which(binary)
         if not found:
-            raise ConfigError(f"cannot find the binary {binary}; install mmapd, or give its path")
+            raise ConfigError(f"cannot find the binary {binary}; install mmapd[server], or give its path")
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("MMAPD_")}
         with ExitStack() as cleanup:
             log = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="mmapd-")), "stderr")
