@@ -6,6 +6,7 @@
 pub mod archive;
 pub mod backup;
 pub mod command;
+pub mod configuration;
 pub mod etcd;
 pub mod exported;
 pub mod frame;
@@ -96,6 +97,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("segment", segment::seeds()),
         ("snapshot", snapshot::seeds()),
         ("command", command::seeds()),
+        ("configuration", configuration::seeds()),
         ("etcd", etcd::seeds()),
         ("exported", exported::seeds()),
         ("migration", migration::seeds()),

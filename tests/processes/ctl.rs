@@ -2,6 +2,8 @@
 
 mod apply;
 mod authors;
+mod configuration;
+mod edit;
 mod events;
 mod formats;
 mod habits;

@@ -11,17 +11,20 @@ pub(super) const MANIFEST: &str = ".mmapd-sync";
 /// No cluster accepts a larger value.
 pub(super) const VALUE_MAX: u64 = 16 << 20;
 
-/// Parses a prefix and ends it with a slash, so that `app` does not cover the keys of `apple/`.
+/// [`parse_prefix`] for an option.
 pub(super) fn prefix() -> impl TypedValueParser<Value = Bytes> {
-    OsStringValueParser::new().try_map(|text: OsString| {
-        let mut prefix = text.into_vec();
-        match prefix.last() {
-            None => return Err("the prefix is empty; name a folder of keys, such as config/"),
-            Some(b'/') => {}
-            Some(_) => prefix.push(b'/'),
-        }
-        Ok(Bytes::from(prefix))
-    })
+    OsStringValueParser::new().try_map(parse_prefix)
+}
+
+/// Parses a prefix and ends it with a slash, so that `app` does not cover the keys of `apple/`.
+pub(super) fn parse_prefix(text: OsString) -> Result<Bytes, &'static str> {
+    let mut prefix = text.into_vec();
+    match prefix.last() {
+        None => return Err("the prefix is empty; name a folder of keys, such as config/"),
+        Some(b'/') => {}
+        Some(_) => prefix.push(b'/'),
+    }
+    Ok(Bytes::from(prefix))
 }
 
 /// Whether a file name belongs to git or to `sync`. File systems may ignore the case.

@@ -16,6 +16,7 @@ mod contexts;
 mod copy;
 mod credentials;
 mod debug;
+mod edit;
 mod endpoints;
 mod enrollment;
 mod events;
@@ -23,6 +24,7 @@ mod exit;
 mod folder;
 mod health;
 mod hold;
+mod key_file;
 mod keys;
 mod leases;
 mod lists;
@@ -30,6 +32,7 @@ mod load;
 mod past;
 mod plan;
 mod playground;
+mod prefix;
 mod quota;
 mod revert;
 mod settings;
@@ -223,6 +226,8 @@ pub enum Command {
     /// Write a key.
     #[command(visible_alias = "set")]
     Put(keys::Put),
+    /// Change a value in your editor.
+    Edit(edit::Edit),
     /// Delete a key, a prefix or a range.
     #[command(visible_alias = "delete", alias = "rm")]
     Del(keys::Del),
@@ -247,13 +252,13 @@ pub enum Command {
     Cp(copy::Transfer),
     /// Rename a key or a prefix.
     Mv(copy::Transfer),
-    /// Make a prefix match a directory.
+    /// Make a prefix match a directory or a configuration file.
     Apply(apply::Apply),
     /// Keep a directory equal to a prefix.
     Sync(sync::SyncDirectory),
     /// Show the status of continuous backups, and what they can restore.
     Backups(backups::Backups),
-    /// Load keys from a file, such as an etcd or Consul export.
+    /// Load keys from a configuration file, or an export of etcd or Consul.
     Load(load::Load),
     /// Grant, renew and revoke leases.
     #[command(subcommand)]
@@ -336,6 +341,7 @@ impl Command {
         match self {
             Self::Get(_)
             | Self::Put(_)
+            | Self::Edit(_)
             | Self::Del(_)
             | Self::Ls(_)
             | Self::Du(_)
@@ -413,6 +419,7 @@ impl Command {
         match self {
             Self::Get(it) => it.run(any).await,
             Self::Put(it) => it.run(any).await,
+            Self::Edit(it) => it.run(any).await,
             Self::Del(it) => it.run(any).await,
             Self::Ls(it) => it.run(any).await,
             Self::Du(it) => it.run(any).await,

@@ -1,5 +1,6 @@
 //! The commands `ls` and `watch` of `mmapctl`.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
@@ -10,9 +11,11 @@ use serde_json::{Value, json};
 
 use super::keys::Fresh;
 use super::past::When;
+use super::prefix::Prefix;
 use super::show;
 use super::{Common, Failure, Output};
 use client::{Change, ChangeKind, Entry, Event, Line};
+use formats::{FILE_MAX, Unwritable, Writable};
 
 /// How many rows are collected before the widths of the columns are set.
 const ROWS: usize = 1000;
@@ -20,10 +23,10 @@ const ROWS: usize = 1000;
 /// List keys.
 #[derive(Args, Debug)]
 pub struct Ls {
-    /// List only keys with this prefix; without it, all keys.
-    prefix: Option<OsString>,
+    #[command(flatten)]
+    prefix: Prefix,
     /// List keys from START up to, but not including, END.
-    #[arg(long, num_args = 2, value_names = ["START", "END"], conflicts_with = "prefix")]
+    #[arg(long, num_args = 2, value_names = ["START", "END"], conflicts_with_all = ["prefix", "prefix_option"])]
     range: Option<Vec<OsString>>,
     /// Group keys by their prefix up to this delimiter, like directories.
     #[arg(short, long, value_name = "TEXT")]
@@ -40,6 +43,13 @@ pub struct Ls {
     /// Print only the number of keys.
     #[arg(long, conflicts_with_all = ["delimiter", "values", "limit", "reverse"])]
     count: bool,
+    /// Print the folder PREFIX as a json, yaml or env file, which `load --prefix` reads.
+    #[arg(
+        long,
+        value_parser = parse_format,
+        conflicts_with_all = ["range", "delimiter", "limit", "reverse", "count"]
+    )]
+    format: Option<Writable>,
     #[command(flatten)]
     when: When,
     /// The consistency level.
@@ -47,26 +57,31 @@ pub struct Ls {
     consistency: Fresh,
 }
 
+fn parse_format(name: &str) -> Result<Writable, &'static str> {
+    Writable::named(name).ok_or("expected json, yaml or env")
+}
+
 impl Ls {
     /// All keys with a prefix and their values.
     pub(super) fn with_values(prefix: &OsStr, consistency: Fresh, when: When) -> Self {
         Self {
-            prefix: Some(prefix.to_owned()),
+            prefix: Prefix::of(prefix),
             range: None,
             delimiter: None,
             values: true,
             limit: None,
             reverse: false,
             count: false,
+            format: None,
             when,
             consistency,
         }
     }
 
-    async fn list(&self, common: &Common) -> Result<client::List, Failure> {
+    async fn list(&self, common: &Common, prefix: Option<&[u8]>) -> Result<client::List, Failure> {
         let mut list = common.client()?.list().consistency(self.consistency.into());
-        if let Some(prefix) = &self.prefix {
-            list = list.prefix(prefix.as_bytes());
+        if let Some(prefix) = prefix {
+            list = list.prefix(prefix);
         }
         if let Some([start, end]) = self.range.as_deref() {
             list = list.range(start.as_bytes(), end.as_bytes());
@@ -83,12 +98,17 @@ impl Ls {
         if self.reverse {
             list = list.descending();
         }
-        Ok(if self.values { list } else { list.keys_only() })
+        Ok(if self.values || self.format.is_some() { list } else { list.keys_only() })
     }
 
-    /// Prints the keys. The memory that this needs does not depend on their number.
+    /// Prints the keys. Without `--format`, the memory that this needs does not
+    /// depend on their number.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let list = self.list(common).await?;
+        let prefix = self.prefix.get()?.map(OsStr::as_bytes);
+        if let Some(format) = self.format {
+            return self.print_file(common, prefix.unwrap_or_default(), format).await;
+        }
+        let list = self.list(common, prefix).await?;
         if self.count {
             let count = list.count().await.map_err(Failure::of_read)?;
             return show::either(common.output, &json!({"count": count}), || count.to_string());
@@ -127,6 +147,48 @@ impl Ls {
         Ok(())
     }
 
+    /// Prints nothing unless the format can hold every key.
+    async fn print_file(
+        &self,
+        common: &Common,
+        prefix: &[u8],
+        format: Writable,
+    ) -> Result<(), Failure> {
+        let is_folder = prefix.is_empty() || prefix.ends_with(b"/");
+        let folder = [prefix, if is_folder { &b""[..] } else { b"/" }].concat();
+        let failure = |unwritable| match unwritable {
+            Unwritable::TooLarge => Failure::other(format!(
+                "the file would exceed {} MiB; `ls --values -o json` has no limit",
+                FILE_MAX >> 20
+            )),
+            Unwritable::Key { key, why } => Failure::other(format!(
+                "this format cannot hold the key {:?}: {why}; `ls --values -o json` holds any key",
+                show::text(&[&folder[..], &key].concat())
+            )),
+        };
+        let list = self.list(common, Some(&folder[..]).filter(|it| !it.is_empty())).await?;
+        let mut lines = list.lines().await.map_err(Failure::of_read)?;
+        let (mut keys, mut bytes, mut expiring) = (BTreeMap::new(), 0, 0);
+        while let Some(line) = lines.next().await.map_err(Failure::of_read)? {
+            let Line::Entry(entry) = line else { continue };
+            let name = entry.key.get(folder.len()..).unwrap_or_default();
+            bytes += name.len() + entry.value.len();
+            if bytes > FILE_MAX {
+                return Err(failure(Unwritable::TooLarge));
+            }
+            expiring += u64::from(entry.ttl.is_some() || entry.lease.is_some());
+            keys.insert(name.to_vec(), entry.value.to_vec());
+        }
+        let text = formats::write(format, &keys).map_err(failure)?;
+        if keys.is_empty() {
+            show::aside(&format!("no key begins with {:?}", show::text(&folder)));
+        } else if expiring > 0 {
+            let keys = api::show_keys(expiring);
+            show::aside(&format!("warning: the file omits the TTL or lease of {keys}"));
+        }
+        show::bytes(text.as_bytes())
+    }
+
     fn row(&self, entry: &Entry) -> Vec<String> {
         let mut row = vec![
             show::text(&entry.key),
@@ -145,6 +207,9 @@ impl Ls {
 pub struct Watch {
     /// Watch keys with these prefixes; by default all keys.
     prefix: Vec<OsString>,
+    /// The same as an argument; repeat it for more prefixes.
+    #[arg(long = "prefix", value_name = "PREFIX", num_args = 0..=1)]
+    prefix_option: Option<Vec<OsString>>,
     /// Watch this key; repeat it for more keys.
     #[arg(long)]
     key: Vec<OsString>,
@@ -166,8 +231,11 @@ pub struct Watch {
 impl Watch {
     /// Prints changes as they arrive. If a node fails, the watch continues on another one.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+        if self.prefix.is_empty() && self.prefix_option.as_ref().is_some_and(Vec::is_empty) {
+            return Err(Failure::usage("--prefix requires a value"));
+        }
         let mut watch = common.client()?.watch();
-        for prefix in &self.prefix {
+        for prefix in self.prefix.iter().chain(self.prefix_option.iter().flatten()) {
             watch = watch.prefix(prefix.as_bytes());
         }
         for key in &self.key {

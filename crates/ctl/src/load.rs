@@ -1,28 +1,24 @@
 //! `mmapctl load`: writes the keys of a file into a running cluster.
 
-use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, Read, Seek};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use super::show;
-use super::{Common, Failure};
-use api::exported::{Exported, ReadError, Refusal, Shape, Summary, read_exported};
-use api::text::not_text;
+use super::key_file::{self, KeyFile, Options};
+use super::{Common, Failure, folder, show};
+use api::exported::{Exported, Shape};
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
+use formats::Format;
 
 /// Maximum keys in a batch.
 const BATCH: usize = 128;
 /// Maximum value bytes in a batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// The longest key that a node accepts.
-const KEY_MAX: usize = 4096;
 /// How many keys with conflicting values are listed by name.
 const NAMED: u64 = 10;
 /// The delay before retrying a batch on an overloaded node.
@@ -30,8 +26,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The supported formats, for `--help`.
 const HELP: &str = "\
-The format is detected automatically: JSON records with `key` and `value`, one after the other or in
-an array, or the output of
+Each setting of a JSON, YAML, TOML, .env, Java properties or CSV file becomes a key. Nested names
+are joined with /, values stay as they are written, and a list is one JSON value. A CSV file has the
+columns key and value. Formats other than JSON need their extension or --format. Such a file may
+have 16 MiB and 32 levels, and its keys and values 64 MiB. YAML's aliases may expand to 16 MiB.
+
+Without --format, exports are recognized first, and may have any size: JSON records with `key` and
+`value`, one after the other or in an array, or the output of
 
   etcdctl get --prefix '' -w json
   consul kv export
@@ -47,6 +48,12 @@ command again: it writes what is missing.";
 pub struct Load {
     /// The file; - for standard input.
     file: PathBuf,
+    /// Put the keys in this folder, such as config/; a missing final slash is added.
+    #[arg(long, value_parser = folder::prefix())]
+    prefix: Option<Bytes>,
+    /// Read the file as json (nested), yaml, toml, env, properties or csv.
+    #[arg(long, value_parser = key_file::parse_format, conflicts_with_all = ["lines", "map"])]
+    format: Option<Format>,
     /// Overwrite existing keys; by default they keep their values.
     #[arg(long)]
     overwrite: bool,
@@ -95,23 +102,19 @@ impl Load {
     /// Loads the file and prints a summary.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = common.client()?;
-        let name = self.file.display();
-        let unreadable = |error: io::Error| Failure::other(format!("{name}: {error}"));
-        let mut file = self.open().map_err(unreadable)?;
-        let summary = block_in_place(|| self.check(&file))?;
-        if let Some(guessed) = summary.guessed {
+        let file = block_in_place(|| self.open()).map_err(|it| it.more("nothing was written"))?;
+        if let Some(guessed) = file.summary.guessed {
             show::aside(ShapeArgs::explain(guessed));
         }
 
-        file.rewind().map_err(unreadable)?;
-        let bytes = file.metadata().map_err(unreadable)?.len();
-        let bar = show::progress(Some(bytes), "{msg} {wide_bar} {percent}% {eta}", "load".into());
-        let counts = Counts { flagged: summary.flagged, ..Counts::default() };
+        let template = "{msg} {wide_bar} {percent}% {eta}";
+        let bar = show::progress(Some(file.summary.keys), template, "load".into());
+        let counts = Counts { flagged: file.summary.flagged, ..Counts::default() };
         let mut loader = Loader { options: self, client, timeout: common.timeout(), counts };
         let runtime = Handle::current();
         let loaded = block_in_place(|| {
             let (mut batch, mut size) = (Vec::new(), 0);
-            let read = read_exported(bar.wrap_read(&file), self.shape.preferred(), &mut |key| {
+            file.for_each(&bar, &mut |key| {
                 if key.leased && !self.leased {
                     loader.counts.leased += 1;
                     return Ok(());
@@ -122,13 +125,12 @@ impl Load {
                 if is_full || batch.iter().any(|it: &Pending| it.key.key == key.key) {
                     size = 0;
                     let batch = std::mem::take(&mut batch);
-                    runtime.block_on(loader.write(batch)).map_err(Refusal::Failed)?;
+                    runtime.block_on(loader.write(batch))?;
                 }
                 size += key.value.len();
                 batch.push(Pending { key, was_sent: false });
                 Ok(())
-            });
-            read.map_err(|error| self.failure(error))?;
+            })?;
             runtime.block_on(loader.write(batch))
         });
         bar.finish_and_clear();
@@ -151,53 +153,19 @@ impl Load {
         Ok(())
     }
 
-    /// Opens the input, which is read twice. Input that cannot be reread is copied to a temporary
-    /// file.
-    fn open(&self) -> io::Result<File> {
-        let copied = |mut input: &mut dyn Read| {
-            let mut copy = tempfile::tempfile()?;
-            io::copy(&mut input, &mut copy)?;
-            copy.rewind()?;
-            Ok(copy)
-        };
-        if self.file.as_os_str() == OsStr::new("-") {
-            return copied(&mut io::stdin().lock());
-        }
-        let mut file = File::open(&self.file)?;
-        if file.metadata()?.is_file() { Ok(file) } else { copied(&mut file) }
-    }
-
     /// Validates the whole file first, so that an invalid or incomplete one changes nothing.
-    fn check(&self, file: &File) -> Result<Summary, Failure> {
-        let read = read_exported(file, self.shape.preferred(), &mut |key| match key.key.len() {
-            1..=KEY_MAX => Ok(()),
-            len => {
-                let why = format!("a key has {len} bytes, and 1 to {KEY_MAX} are allowed");
-                Err(Refusal::Unfit(why))
-            }
-        });
-        let wrong = |why: &str| {
-            Failure::other(format!("{}: {why}; nothing was written", self.file.display()))
-        };
-        let summary = read.map_err(|error| self.failure(error).more("nothing was written"))?;
-        match &summary.missing {
-            _ if summary.keys == 0 => Err(wrong("the input contains no keys")),
+    fn open(&self) -> Result<KeyFile<'_>, Failure> {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let options = Options { format: self.format, shape: self.shape.preferred(), prefix };
+        let file = KeyFile::open(&self.file, options)?;
+        let why = match &file.summary.missing {
+            _ if file.summary.keys == 0 => "the input contains no keys".into(),
             Some(why) if !self.incomplete => {
-                Err(wrong(&format!("{why}. To load the remaining keys anyway, add --incomplete")))
+                format!("{why}. To load the remaining keys anyway, add --incomplete")
             }
-            _ => Ok(summary),
-        }
-    }
-
-    fn failure(&self, error: ReadError<Failure>) -> Failure {
-        let why = match error {
-            ReadError::Failed(failure) => return failure,
-            ReadError::Content(why) => why,
-            ReadError::Input(error) => {
-                not_text(&error).map_or_else(|| error.to_string(), |it| it.to_string())
-            }
+            _ => return Ok(file),
         };
-        Failure::other(format!("{}: {why}", self.file.display()))
+        Err(key_file::failure(&self.file, &why))
     }
 }
 

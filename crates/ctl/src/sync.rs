@@ -36,10 +36,17 @@ const SLOW: Duration = Duration::from_secs(30);
 #[derive(Args, Debug)]
 pub struct SyncDirectory {
     /// The folder of keys, such as config/; a missing final slash is added.
-    #[arg(value_parser = folder::prefix())]
-    prefix: Bytes,
+    #[arg(value_name = "PREFIX", required_unless_present = "prefix_option")]
+    first_argument: Option<OsString>,
     /// The directory; it is created if it is missing.
-    dir: PathBuf,
+    #[arg(required_unless_present = "prefix_option")]
+    dir: Option<PathBuf>,
+    /// The folder of keys; the directory is then the only argument.
+    #[arg(long = "prefix", value_name = "PREFIX")]
+    prefix_option: Option<OsString>,
+    /// The folder of keys, from either place.
+    #[arg(skip)]
+    prefix: Bytes,
     /// Run this shell command after the files have changed.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<OsString>,
@@ -76,10 +83,16 @@ fn parse_mode(text: &str) -> Result<u32, &'static str> {
 }
 
 impl SyncDirectory {
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+    pub(super) async fn run(mut self, common: &Common) -> Result<(), Failure> {
+        let (prefix, dir) = match (&self.prefix_option, &self.first_argument, &self.dir) {
+            (None, Some(prefix), Some(dir)) => (prefix, dir.clone()),
+            (Some(prefix), Some(dir), None) if !dir.is_empty() => (prefix, dir.into()),
+            _ => return Err(Failure::usage("give one prefix and one directory")),
+        };
+        self.prefix = folder::parse_prefix(prefix.clone()).map_err(Failure::usage)?;
         let client = common.client()?;
         let mut signals = Signals::new()?;
-        let mut mirror = Mirror::open(&self.dir, &self.prefix, self.mode, self.exec.is_some())?;
+        let mut mirror = Mirror::open(&dir, &self.prefix, self.mode, self.exec.is_some())?;
         if self.once {
             return self.run_once(common, &client, &mut mirror, &mut signals).await;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::prefix::Prefix;
 use super::{Common, Failure, Output, show};
 use client::{TopOrder, TopRow};
 
@@ -15,8 +16,8 @@ const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
 
 #[derive(Args, Debug)]
 pub struct Du {
-    /// Measure the keys with this prefix [default: all readable keys].
-    prefix: Option<OsString>,
+    #[command(flatten)]
+    prefix: Prefix,
     /// The separator between folders.
     #[arg(short, long, default_value = "/")]
     delimiter: OsString,
@@ -27,7 +28,7 @@ pub struct Du {
 
 impl Du {
     pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
-        let (client, prefix) = (common.client()?, self.prefix.unwrap_or_default());
+        let (client, prefix) = (common.client()?, self.prefix.get()?.unwrap_or_default());
         let report = client.usage(prefix.as_bytes(), self.delimiter.as_bytes(), self.limit).await;
         let report = report.map_err(Failure::of_read)?;
         if common.output == Output::Json {

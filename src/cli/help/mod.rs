@@ -20,7 +20,7 @@ const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}{after-help
 /// The commands of both programs, separated by spaces. Each program lists those that it has.
 const GROUPS: [(&str, &str); 12] = [
     ("Setup", "init join move etcd playground login context"),
-    ("Keys", "get put del ls watch txn touch cp mv"),
+    ("Keys", "get put edit del ls watch txn touch cp mv"),
     ("History", "history diff revert"),
     ("Leases and locks", "lease lock"),
     ("Files", "load apply sync"),

@@ -67,10 +67,15 @@ impl Filter {
     }
 
     pub(super) fn is_excluded(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
-        let mut parents = path.ancestors().skip(1).filter(|it| it.file_name().is_some());
-        Ok(self.patterns.matched(path, is_dir).is_ignore()
-            || parents.any(|parent| self.patterns.matched(parent, true).is_ignore())
+        Ok(self.matches_pattern(path, is_dir)
             || (self.excludes_ignored && self.is_ignored(path, is_dir)?))
+    }
+
+    /// Whether `--exclude` matches the path or one of its parents.
+    pub(super) fn matches_pattern(&self, path: &Path, is_dir: bool) -> bool {
+        let mut parents = path.ancestors().skip(1).filter(|it| it.file_name().is_some());
+        self.patterns.matched(path, is_dir).is_ignore()
+            || parents.any(|parent| self.patterns.matched(parent, true).is_ignore())
     }
 
     /// Whether git's rules match. An invalid rule is an error only with `--gitignore`.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::Wanted;
 use super::filter::{Exclusions, Filter};
 use crate::folder::{VALUE_MAX, is_reserved};
 use crate::{Failure, show};
@@ -19,10 +20,12 @@ use crate::{Failure, show};
 const VOLUME_DATA: &str = "..data";
 
 pub(super) struct Source {
-    /// The content of each file, by its path below the directory.
-    pub(super) files: BTreeMap<Vec<u8>, Bytes>,
-    /// The `files` that git ignores, or that are links to such files.
+    /// The content of each file, by its path below the directory, or the settings of a single file.
+    pub(super) files: BTreeMap<Vec<u8>, Wanted>,
+    /// The files that git ignores, or that are links to such files.
     pub(super) ignored: BTreeSet<Vec<u8>>,
+    /// Whether the keys are the settings of one file. git's rules apply to that file, not to them.
+    is_single_file: bool,
     filter: Filter,
     root: PathBuf,
     /// The real paths of the directories that are being read.
@@ -35,6 +38,7 @@ impl Source {
         let mut source = Self {
             files: BTreeMap::new(),
             ignored: BTreeSet::new(),
+            is_single_file: false,
             filter: Filter::new(&root, exclusions)?,
             ancestors: vec![root.clone()],
             root,
@@ -44,14 +48,47 @@ impl Source {
         Ok(source)
     }
 
+    /// The source for the settings of one file, which may be a pipe.
+    pub(super) fn of_file(
+        path: &Path,
+        settings: BTreeMap<Vec<u8>, Wanted>,
+        exclusions: &Exclusions,
+    ) -> Result<Self, Failure> {
+        let failed = |error| failure(path, &error);
+        let real = path.canonicalize().ok().filter(|it| it.is_file() && path.as_os_str() != "-");
+        let root = real.as_deref().and_then(Path::parent).unwrap_or(Path::new("/"));
+        let mut source = Self {
+            files: settings,
+            ignored: BTreeSet::new(),
+            is_single_file: true,
+            filter: Filter::new(root, exclusions)?,
+            root: root.into(),
+            ancestors: Vec::new(),
+        };
+        source.files.retain(|key, _| !source.filter.matches_pattern(as_path(key), false));
+        if let Some(name) = real.as_deref().and_then(Path::file_name) {
+            source.reject_ignored(Path::new(name), false).map_err(failed)?;
+            if source.filter.is_ignored(Path::new(name), false).map_err(failed)? {
+                source.ignored.insert(name.as_bytes().to_vec());
+            }
+        }
+        Ok(source)
+    }
+
     /// Whether a key is excluded. `path` is its name without the prefix.
     pub(super) fn is_excluded(&mut self, path: &[u8]) -> Result<bool, Failure> {
+        if self.is_single_file {
+            return Ok(self.filter.matches_pattern(as_path(path), false));
+        }
         let is_excluded = self.filter.is_excluded(as_path(path), path.ends_with(b"/"));
         is_excluded.map_err(|error| failure(as_path(path), &error))
     }
 
     /// Whether a key's values must not be printed, even if its file is gone.
     pub(super) fn is_secret(&mut self, path: &[u8]) -> bool {
+        if self.is_single_file {
+            return !self.ignored.is_empty();
+        }
         self.ignored.contains(path) || self.filter.is_ignored(as_path(path), false).unwrap_or(true)
     }
 
@@ -82,7 +119,9 @@ impl Source {
                 if self.is_secret(&key) || self.is_secret(target.as_os_str().as_bytes()) {
                     self.ignored.insert(key.clone());
                 }
-                self.files.insert(key, content(&real).map_err(failed)?);
+                let content_type = if key.ends_with(b".json") { "application/json" } else { "" };
+                let value = content(&real).map_err(failed)?;
+                self.files.insert(key, Wanted { value, content_type: content_type.into() });
             }
         }
         if volume_version() != version {

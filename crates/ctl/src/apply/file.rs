@@ -1,0 +1,40 @@
+//! Reads the single file of `apply`, with one key for each setting.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use formats::Format;
+use indicatif::ProgressBar;
+
+use super::Wanted;
+use crate::key_file::{KeyFile, Options, failure};
+use crate::{Failure, show};
+
+/// The values of the file's keys, by their names without `prefix`.
+pub(super) fn read(
+    path: &Path,
+    format: Option<Format>,
+    prefix: &[u8],
+) -> Result<BTreeMap<Vec<u8>, Wanted>, Failure> {
+    let file = KeyFile::open(path, Options { format, shape: None, prefix })?;
+    // `--prune` would delete the keys that an incomplete export lacks.
+    if let Some(why) = &file.summary.missing {
+        return Err(failure(path, why));
+    }
+    if file.summary.guessed == Some(api::exported::Shape::Lines) {
+        show::aside(
+            "read the object as one key and its value; --format json makes each field a key",
+        );
+    }
+    let mut keys = BTreeMap::new();
+    file.for_each(&ProgressBar::hidden(), &mut |it| {
+        let name = it.key.get(prefix.len()..).unwrap_or_default();
+        let unfit = |why| Err(failure(path, &format!("{:?} {why}", show::text(name))));
+        if it.leased || it.ttl.is_some() {
+            return unfit("has a TTL or a lease, which `apply` does not set; use `load`");
+        }
+        let wanted = Wanted { value: it.value.into(), content_type: it.content_type };
+        keys.insert(name.to_vec(), wanted).map_or(Ok(()), |_| unfit("occurs twice"))
+    })?;
+    Ok(keys)
+}

@@ -1,0 +1,110 @@
+//! Tells configuration files from the exports of [`api::exported`], which are JSON too.
+//!
+//! A file that reads as an export is one. A file that only resembles an export is a corrupt one, and
+//! must not be loaded as settings with names such as `kvs`.
+
+use std::collections::BTreeMap;
+
+use api::exported::{Refusal, read_exported};
+use serde_json::value::RawValue;
+
+use crate::json::Fields;
+use crate::{Format, Invalid, Setting, decode, read};
+
+/// The fields of a record that describes one key.
+const RECORD: &str = "key key_b64 value encoding content_type ttl lease flags type size version \
+                      create_revision mod_revision";
+/// The types of the lines of `mmapd dump`.
+const DUMP_TYPES: &str = r#""hard_state" "entry" "damaged" "state" "key" "end""#;
+/// The fields of a value that `mmapd export` writes as an object.
+const WRAPPER: &str = "value base64 ttl";
+
+/// Reads a file that could not be read as an export. `named` is the format that its name implies.
+/// Returns `None` if the file resembles an export or has no known format.
+#[must_use]
+pub fn read_unless_export(
+    named: Option<Format>,
+    bytes: &[u8],
+) -> Option<Result<Vec<Setting>, Invalid>> {
+    let text = match decode(bytes) {
+        Ok(text) => text,
+        Err(why) => return named.filter(|it| *it != Format::Json).map(|_| Err(why)),
+    };
+    if resembles_export(&text) {
+        return None;
+    }
+    let is_json = text.trim_start().starts_with('{') && named != Some(Format::Yaml);
+    let format = if is_json { Format::Json } else { named? };
+    Some(read(format, bytes))
+}
+
+/// Whether a valid export might be meant as nested JSON, which has other keys.
+#[must_use]
+pub fn is_ambiguous(bytes: &[u8]) -> bool {
+    decode(bytes).is_ok_and(|text| {
+        !resembles_export(&text)
+            && read(Format::Json, bytes).is_ok_and(|settings| {
+                let pairs: Vec<_> = settings.iter().map(|it| (&*it.key, &*it.value)).collect();
+                exports_other_keys(&text, &pairs) == Some(true)
+            })
+    })
+}
+
+/// Whether this nested JSON would fail to load as `pairs`, unless its format is given.
+pub(crate) fn is_taken_for_export(text: &str, pairs: &[(&str, &str)]) -> bool {
+    exports_other_keys(text, pairs).unwrap_or_else(|| resembles_export(text))
+}
+
+/// Whether the text, read as an export, differs from `pairs`. `None` if it is not an export with keys.
+fn exports_other_keys(text: &str, pairs: &[(&str, &str)]) -> Option<bool> {
+    let mut expected = pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()));
+    let mut differs = false;
+    let summary = read_exported(text.as_bytes(), None, &mut |it| {
+        differs |= expected.next() != Some((&it.key, &it.value));
+        Ok::<(), Refusal<()>>(())
+    });
+    (summary.ok()?.keys > 0).then(|| differs || expected.next().is_some())
+}
+
+fn resembles_export(text: &str) -> bool {
+    let text = text.trim();
+    if let Some(items) = text.strip_prefix('[') {
+        // A TOML file may begin with a bracket too.
+        return items.trim_start().starts_with(['{', ']']);
+    }
+    let mut objects = serde_json::Deserializer::from_str(text).into_iter::<Fields<'_>>();
+    let Some(Ok(Fields(fields))) = objects.next() else { return false };
+    let is_json_lines = text[objects.byte_offset()..].trim_start().starts_with('{');
+    let fields: BTreeMap<_, _> = fields.iter().map(|(name, raw)| (name.as_str(), *raw)).collect();
+    let is_flat = !fields.values().any(|raw| raw.get().starts_with('{'));
+    let is_record = ["key", "key_b64"].iter().any(|name| fields.contains_key(name))
+        && fields.keys().all(|name| is_in(RECORD, name));
+    let is_dump = fields.get("type").is_some_and(|raw| is_in(DUMP_TYPES, raw.get()));
+    let is_etcd = fields.get("kvs").is_some_and(|raw| raw.get().starts_with('['))
+        || fields.get("header").is_some_and(|raw| names(raw).iter().any(|it| it == "cluster_id"));
+    // `mmapd export` starts each key on a new line, and writes no spaces.
+    let has_export_layout = text.starts_with("{\n\"") && !text.contains("\": ");
+    is_json_lines
+        || is_etcd
+        || (is_flat && (is_record || is_dump))
+        || fields.values().any(|raw| is_wrapper(&names(raw), has_export_layout))
+}
+
+/// Whether an object with these fields is the value of one key in `mmapd export`.
+fn is_wrapper(names: &[String], has_export_layout: bool) -> bool {
+    let has = |name: &str| names.iter().any(|it| it == name);
+    if has_export_layout {
+        return names.iter().any(|name| is_in(WRAPPER, name));
+    }
+    names.iter().all(|name| is_in(WRAPPER, name)) && (has("base64") || (has("value") && has("ttl")))
+}
+
+/// The names of an object's fields; none for other values.
+fn names(raw: &RawValue) -> Vec<String> {
+    let fields = serde_json::from_str(raw.get()).map(|Fields(fields)| fields);
+    fields.unwrap_or_default().into_iter().map(|(name, _)| name).collect()
+}
+
+fn is_in(words: &str, word: &str) -> bool {
+    words.split(' ').any(|it| it == word)
+}

@@ -1,0 +1,128 @@
+//! Nested JSON. Values are parsed as `RawValue`, which keeps the digits of a number.
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use crate::exports::is_taken_for_export;
+use crate::folders::{Item, nest};
+use crate::tree::{Member, Node};
+use crate::{DEPTH_MAX, Invalid, Lines};
+
+/// An object's fields in their order, including duplicates.
+pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        json.deserialize_map(Fields(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(mut self, mut map: M) -> Result<Self, M::Error> {
+        while let Some(field) = map.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
+
+pub(crate) fn read(text: &str) -> Result<Node, Invalid> {
+    let document = serde_json::from_str(text).map_err(|error| syntax_error(text, &error))?;
+    Reader { text, lines: Lines::of(text) }.node(document, 1)
+}
+
+fn syntax_error(text: &str, error: &serde_json::Error) -> Invalid {
+    if error.is_eof() {
+        return Invalid(format!("the file is truncated: {error}"));
+    }
+    let line_start: usize =
+        text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    let offset = (line_start + error.column()).saturating_sub(1);
+    let (before, after) = text.split_at_checked(offset).unwrap_or_default();
+    let hint = if after.starts_with(['/', '#']) {
+        "; JSON does not allow comments"
+    } else if after.starts_with(['}', ']']) && before.trim_end().ends_with(',') {
+        "; JSON does not allow a trailing comma"
+    } else {
+        ""
+    };
+    Invalid(format!("{error}{hint}"))
+}
+
+struct Reader<'a> {
+    text: &'a str,
+    lines: Lines,
+}
+
+impl Reader<'_> {
+    /// `raw` is a part of the text.
+    fn line(&self, raw: &RawValue) -> usize {
+        self.lines.at(raw.get().as_ptr().addr() - self.text.as_ptr().addr())
+    }
+
+    fn node(&self, raw: &RawValue, depth: usize) -> Result<Node, Invalid> {
+        let (json, line) = (raw.get(), self.line(raw));
+        // The syntax is checked already, except for the pairing of surrogates.
+        let invalid = |_| Invalid::at(line, "a \\u escape is not a valid character");
+        match json.as_bytes().first() {
+            Some(b'{' | b'[') if depth > DEPTH_MAX => Err(Invalid::too_deep(line)),
+            Some(b'{') => {
+                let Fields(fields) = serde_json::from_str(json).map_err(invalid)?;
+                let members = fields.into_iter().map(|(name, raw)| {
+                    let value = self.node(raw, depth + 1)?;
+                    Ok(Member { name: name.into(), line: self.line(raw), value })
+                });
+                Node::map(members.collect::<Result<_, _>>()?)
+            }
+            Some(b'[') => {
+                let items: Vec<&RawValue> = serde_json::from_str(json).map_err(invalid)?;
+                let items = items.into_iter().map(|raw| self.node(raw, depth + 1));
+                Ok(Node::List(items.collect::<Result<_, _>>()?))
+            }
+            Some(b'"') => {
+                Ok(Node::Text(serde_json::from_str::<String>(json).map_err(invalid)?.into()))
+            }
+            Some(_) | None => Ok(Node::Bare(json.into())),
+        }
+    }
+}
+
+pub(crate) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+/// Nests the keys, unless `load` would take the result for an export, as it would the key `a/value`.
+/// The keys are then written flat, in the layout of `mmapd export`.
+pub(crate) fn write(pairs: &[(&str, &str)]) -> String {
+    let mut nested = String::new();
+    write_object(&nest(pairs), 1, &mut nested);
+    nested.push('\n');
+    if !is_taken_for_export(&nested, pairs) {
+        return nested;
+    }
+    let lines = pairs.iter().map(|(key, value)| format!("{}:{}", quoted(key), quoted(value)));
+    format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n"))
+}
+
+fn write_object(items: &[(&str, Item<'_>)], depth: usize, out: &mut String) {
+    out.push('{');
+    for (nth, (name, item)) in items.iter().enumerate() {
+        out.extend([if nth == 0 { "\n" } else { ",\n" }, &"  ".repeat(depth), &quoted(name), ": "]);
+        match item {
+            Item::Value(value) => out.push_str(&quoted(value)),
+            Item::Folder(inner) => write_object(inner, depth + 1, out),
+        }
+    }
+    if !items.is_empty() {
+        out.extend(["\n", &"  ".repeat(depth - 1)]);
+    }
+    out.push('}');
+}
