@@ -5,8 +5,11 @@ type Maybe = number | null | undefined;
 const NONE = "–";
 const grouped = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const withDate = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+const withoutDate = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
+/** Not for revisions: those are shown as `mmapctl` takes them, without separators. */
 export const count = (number: Maybe): string => (number == null ? NONE : grouped.format(number));
 
 export const plural = (number: number, noun: string): string => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
@@ -54,9 +57,19 @@ export function millis(text?: string | null): number | null {
 export function clock(time?: string | number | null): string {
   if (time == null) return NONE;
   const date = new Date(time);
+  if (Number.isNaN(date.getTime())) return String(time);
   const isToday = date.toDateString() === new Date().toDateString();
-  return date.toLocaleString("en-GB", { dateStyle: isToday ? undefined : "medium", timeStyle: "medium" });
+  return (isToday ? withoutDate : withDate).format(date);
 }
 
 /** How long ago a time was, by the browser's clock. */
 export const age = (time: string): string => `${duration(Math.max(1000, Date.now() - Date.parse(time)))} ago`;
+
+export type HistoryEnd = { oldest_revision?: number | null; complete_since?: string | null };
+
+/** Says since when the history is complete. Empty if it has never been trimmed. */
+export function historyEnd({ oldest_revision, complete_since }: HistoryEnd): string {
+  if (!oldest_revision) return "";
+  const time = complete_since ? `since ${withDate.format(new Date(complete_since))}, ` : "";
+  return `The history is complete ${time}after revision ${oldest_revision}. Older changes have been discarded.`;
+}

@@ -11,11 +11,17 @@ const FORMATTED_MAX = 1 << 20;
 const DEPTH_MAX = 16;
 /** So many bytes are shown as hex. */
 export const DUMP_MAX = 64 << 10;
-const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/.source;
+export const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/.source;
 
 export const isBinary = (item: Value): boolean => item.encoding === "base64";
 
 export const bytesOf = (item: Value): Bytes => (isBinary(item) ? atob : fromText)(item.value ?? "");
+
+/** Whether two versions have the same value and content type, or are both absent. */
+export function isSame(a?: Value | null, b?: Value | null): boolean {
+  if (!a || !b) return !a && !b;
+  return a.value === b.value && isBinary(a) === isBinary(b) && a.content_type === b.content_type;
+}
 
 /** Why a text is not JSON, or null. */
 export function jsonError(text: string): string | null {

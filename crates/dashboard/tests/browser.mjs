@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import axe from "axe-core";
@@ -90,6 +91,12 @@ export async function copied(page, within = ".pane") {
   await press(page.locator(within), "Copy as curl");
   await page.locator(`${within} button .icon-check`).waitFor();
   return page.evaluate(() => navigator.clipboard.readText());
+}
+
+/** Presses "Export", and returns the downloaded file. */
+export async function exported(page) {
+  const [download] = await Promise.all([page.waitForEvent("download"), press(page, "Export")]);
+  return { name: download.suggestedFilename(), text: readFileSync(await download.path(), "utf8") };
 }
 
 export function shell(input, env) {

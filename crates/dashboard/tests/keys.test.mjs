@@ -35,8 +35,10 @@ async function save(page, how = "Save") {
 
 scenario("the first key is made in an empty store", async (open) => {
   const page = await open(node);
-  await shows(page, ".pane", "Nothing has been written");
+  await shows(page, ".pane", "There are no keys here");
   await inspect(page, "empty");
+  await follow(page, "Changes");
+  await shows(page, ".pane", "Nothing has been written");
   await follow(page, "New key");
   await press(page, "Save");
   await shows(page, "[role=alert]", "must not be empty");

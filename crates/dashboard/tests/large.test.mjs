@@ -1,7 +1,7 @@
 // A million keys, and a slow line. Times are printed and not judged.
 
 import assert from "node:assert/strict";
-import { code, follow, press, row, scenario, shows, texts, type } from "./browser.mjs";
+import { code, exported, field, follow, press, row, scenario, shows, texts, type } from "./browser.mjs";
 import { cluster, proxy, until } from "./nodes.mjs";
 
 // The history is too small for all of these keys, so the node raises the alarm `history-short`.
@@ -22,7 +22,8 @@ scenario("with a million keys the first view costs less than a page of them", as
   const page = await open(line);
   await until(() => texts(page, ".tree .tag"), ["1,000,000", "1,000,000"]);
   await timed(t, "folder sizes", () => node.json("GET", "/v1/usage?prefix=users/&timeout=1m"));
-  await shows(page, ".line", "users/9/99");
+  await shows(page, "tbody th", "users/0/000049");
+  await shows(page, ".pane", "authors of older changes are unknown");
   const bytes = (pattern) =>
     line.seen.filter(({ path }) => pattern.test(path)).reduce((sum, one) => sum + one.bytes, 0);
   const [data, onePage] = [
@@ -53,10 +54,32 @@ scenario("with a million keys the first view costs less than a page of them", as
   await shows(page, ".change", "users/9/950000");
 });
 
+scenario("a table of 100,000 keys reads and draws one page, and all of them are exported", async (open, t) => {
+  const line = await proxy([node]);
+  const page = await open(line, "keys?folder=users/3/");
+  await shows(page, "[aria-label=Pages]", "1–50 of 100,000");
+  await timed(t, "next page", async () => {
+    await press(page, "Next page");
+    await shows(page, "tbody th", "300099");
+  });
+  assert.equal(await page.locator("tbody tr").count(), 50);
+  await press(page, "Previous page");
+  await shows(page, "tbody th", "300000");
+  await field(page, "Keys that start with").fill("39999");
+  await page.getByLabel("Show values").check();
+  await shows(page, "tbody tr:nth-child(10):last-child", "value 399999");
+  assert.ok(line.seen.every(({ path, bytes }) => !path.startsWith("/v1/keys") || bytes < 20_000));
+  const { text } = await timed(t, "export", () => exported(page));
+  assert.equal(Object.keys(JSON.parse(text)).length, 100_000);
+  await follow(page, "users/");
+  await press(page, "Export");
+  await shows(page, "dialog", "up to 200,000 keys and 128 MiB. Use mmapctl ls");
+});
+
 scenario("a revision that is no longer kept says so, and a watch tells of its gap", async (open) => {
   const page = await open(node, "keys?revision=5");
   await shows(page, ".moment", "no longer kept");
-  await shows(page, ".pane", "410");
+  await shows(page, ".pane [role=alert]", "does not reach back that far");
   await press(page, "Now");
   await follow(page, "Watch");
   await press(page, "Pause");

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { build } from "esbuild";
 import { cluster } from "./nodes.mjs";
 
-const contents = ["api/http", "bytes", "values"].map((name) => `export * from "./${name}";`).join("");
+const contents = ["api/http", "bytes", "keys/document", "values"].map((name) => `export * from "./${name}";`).join("");
 const { outputFiles } = await build({
   stdin: { contents, resolveDir: "page" },
   bundle: true,
@@ -59,5 +59,64 @@ test("formatting JSON changes only white space, and adds a bounded amount", () =
   }
   for (const value of ["[".repeat(100_000) + "]".repeat(100_000), JSON.stringify('"'.repeat(500_000))]) {
     assert.ok(page.readable({ value }).length < 40 * value.length);
+  }
+});
+
+const settingsOf = (json, prefix = "p/") =>
+  Array.from(page.fromDocument(json, prefix), ([key, { value }]) => [key, value]);
+
+test("an exported folder imports as the same keys and values", () => {
+  const words = ["", "a", "a", "b", "1", "10", "__proto__", "constructor", "ä", "😀", "a/".repeat(40)];
+  const text = () => some(1 + below(4), () => (below(5) ? words[below(words.length)] : name())).join("/");
+  let both = 0;
+  for (let round = 0; round < 1000; round += 1) {
+    const keys = [...new Set(some(below(12), () => page.fromText(`p/${text()}`)))].sort();
+    const pairs = keys.map((key) => [key, below(2) ? text() : "1.10"]);
+    const json = page.toDocument(
+      pairs.map(([key, value]) => [key, { value }]),
+      "p/",
+    );
+    assert.deepEqual(settingsOf(json), pairs);
+    if (keys.some((key) => keys.some((other) => other.startsWith(`${key}/`)))) both += 1;
+  }
+  assert.ok(both > 100, "few folders had a key that is also a folder");
+});
+
+test("a document keeps its values as they are written, in any encoding", () => {
+  const json = `{"v": 1.10, "id": 18446744073709551615, "e": -1E+2, "on": true, "none": null,\r
+    "a": {"list": [1.0, {"x": "] ä"}, [], {}], "empty": { }, "__proto__": {"s": "$HOME\\n"}}}`;
+  const little = Buffer.from(json, "utf16le");
+  const marked = Buffer.from(`\ufeff${json}`, "utf16le");
+  const files = [json, `\ufeff${json}`, little, marked, Buffer.from(little).swap16(), Buffer.from(marked).swap16()];
+  for (const file of files) {
+    assert.deepEqual(Object.fromEntries(settingsOf(page.decode(Buffer.from(file)))), {
+      "p/v": "1.10",
+      "p/id": "18446744073709551615",
+      "p/e": "-1E+2",
+      "p/on": "true",
+      "p/none": "null",
+      "p/a/list": '[1.0,{"x":"] ä"},[],{}]',
+      "p/a/empty": "{}",
+      "p/a/__proto__/s": "$HOME\n",
+    });
+  }
+  assert.deepEqual(settingsOf(" { } "), []);
+});
+
+test("a bad document is rejected with its cause", () => {
+  for (const [file, cause] of [
+    ["\n", /is empty/],
+    ['{"a": 1,}', /not valid JSON/],
+    ['{"a": 1}\n{"a": 2}', /not valid JSON/],
+    ['[{"key": "a"}]', /must be a JSON object/],
+    ['{"a": 1,\n"a": 2}', /"a" on line 1 and "a" on line 2 would both become the key a\./],
+    ['{"a": {"b": 1},\n"a/b": 2}', /"a"\."b" on line 1 and "a\/b" on line 2/],
+    ['{"": 1}', /1 to 4096 bytes/],
+    [`{"${"x".repeat(4097)}": 1}`, /1 to 4096 bytes/],
+    ['{"a": "\\ud800"}', /"a" on line 1 has a \\u escape/],
+    [`${'{"a":'.repeat(100_000)}1${"}".repeat(100_000)}`, /32 levels/],
+    [Buffer.from('{"a": "ä"}', "latin1"), /not valid UTF-8/],
+  ]) {
+    assert.throws(() => settingsOf(page.decode(Buffer.from(file)), ""), cause);
   }
 });

@@ -132,8 +132,9 @@ export async function managedNode() {
   const ctl = (line, input) => execFileSync(join(program, "../mmapctl"), line.split(" "), { ...options, input });
   const printed = execFileSync(program, ["init", "--no-start", `--advertise=127.0.0.1:${node.port}`], options);
   node.spawn("data/mmapd.toml");
-  await until(() => ctl(/mmapctl (login .*)/.exec(printed)[1]).startsWith("logged in"));
-  return { base: `https://127.0.0.1:${node.port}`, ctl };
+  const [, login, token] = /mmapctl (login .* --token (\S+))/.exec(printed);
+  await until(() => ctl(login).startsWith("logged in"));
+  return { base: `https://127.0.0.1:${node.port}`, ctl, token };
 }
 
 /** Spreads requests over nodes. It notes each with the bytes of its answer, also those of a shared worker. */

@@ -1,7 +1,20 @@
 // A user signs in with a password, on a node that asks the browser for a client certificate.
 
 import assert from "node:assert/strict";
-import { code, field, follow, inspect, press, scenario, shows, texts, type } from "./browser.mjs";
+import {
+  code,
+  confirm,
+  copied,
+  field,
+  follow,
+  inspect,
+  press,
+  scenario,
+  shell,
+  shows,
+  texts,
+  type,
+} from "./browser.mjs";
 import { managedNode, until } from "./nodes.mjs";
 
 const node = await managedNode();
@@ -48,4 +61,27 @@ scenario("a user signs in, and keeps a draft when the password changes", async (
   await press(page, "Sign out");
   await page.getByLabel("Token").waitFor();
   assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+});
+
+scenario("a copied command trusts the cluster's CA without a file, and needs only the token", async (open) => {
+  const page = await open(node, "keys?key=app/color");
+  const hasCa = page.waitForResponse((response) => response.url().endsWith("/v1/cluster/ca") && response.ok());
+  await page.getByLabel("Token").fill(node.token);
+  await page.keyboard.press("Enter");
+  await (await hasCa).finished();
+  await press(page, "Edit");
+  // The second value travels through standard input.
+  for (const value of ["it's `red`", "a\ttab"]) {
+    await type(page, value);
+    shell(await copied(page), { MMAPD_TOKEN: node.token });
+    assert.equal(JSON.parse(node.ctl("get app/color -o json")).value, value);
+    await press(page, "Cancel");
+    await confirm(page, "Discard");
+    await until(() => code(page), value);
+    await press(page, "Edit");
+  }
+  await press(page, "Cancel");
+  const read = await copied(page);
+  assert.equal(shell(`${read} | tr a-z A-Z`, { MMAPD_TOKEN: node.token }), "A\tTAB");
+  assert.throws(() => shell(`exec 2>&1; ${read} || exit 1`), { stdout: /MMAPD_TOKEN/ });
 });

@@ -48,6 +48,7 @@ scenario("the slider shows the tree of then, and a folder comes back", async (op
   await shows(page, ".health", "Healthy");
   await inspect(page, "key");
   await follow(page, "checkout/");
+  await follow(page, "Changes");
   await shows(page, ".line", "rollout");
   await inspect(page, "folder");
   await page.getByRole("slider").fill(String(good));

@@ -45,7 +45,7 @@ scenario("a guest signs in, sees everything, and is offered no change", async (o
   await inspect(page, "sign-in");
   await signIn(page, " Bearer guest-token ");
   await until(() => code(page), "the motd");
-  assert.deepEqual(await texts(page, ".pane button, .button"), ["Copy as curl"]);
+  assert.deepEqual(await texts(page, ".pane button:not(.revision), .button"), ["Copy as curl"]);
   const command = await copied(page);
   assert.doesNotMatch(command, /guest-token/);
   assert.equal(shell(command, { MMAPD_TOKEN: "guest-token" }), "the motd");
@@ -61,10 +61,10 @@ scenario("a guest signs in, sees everything, and is offered no change", async (o
 scenario("a reader sees who changed a key, or that it expired", async (open) => {
   const then = await node.put("app/color?ttl=1s", "brief");
   await node.json("PUT", "/v1/keys/app/size", "large", { Authorization: "Bearer team-token" });
-  const page = await open(node, "keys?folder=app/");
+  const page = await open(node, "keys?folder=app/&tab=changes");
   await signIn(page, "team-token");
-  await shows(page, "a.line", "app/colorexpired");
-  await shows(page, "a.line", "app/sizeby teamwritten");
+  await shows(page, ".line", "app/colorexpired");
+  await shows(page, ".line", "app/sizeby teamwritten");
   await page.getByRole("slider").fill(String(then));
   await until(() => texts(page, ".change > .row"), ["app/colorexpired", "app/sizeby teamcreated"]);
   await follow(page, "app/color");

@@ -2,6 +2,7 @@
 
 import type { components } from "../../openapi";
 import { type Bytes, fromText, percent, toArray } from "../bytes";
+import { historyEnd } from "../format";
 
 export type Api = components["schemas"];
 export type Query = Record<string, Bytes | number | boolean | null | undefined>;
@@ -70,6 +71,8 @@ export async function send(call: Call, token: string | null, signal: AbortSignal
 
 export function explain(error: unknown): string {
   if (error instanceof Unreachable) return "The node is unreachable.";
+  if (error instanceof Problem && error.body.code === "compacted")
+    return `The history does not reach back that far. ${historyEnd(error.body)}`;
   if (error instanceof Problem) return `Request failed: ${error.message} (${error.status}).`;
   return error instanceof Error ? error.message : String(error);
 }

@@ -1,16 +1,43 @@
-import type { Bytes } from "../bytes";
-import { type Api, named, statusOf } from "./http";
-import { ask } from "./session";
+import { type Bytes, keyOf, toText } from "../bytes";
+import { type Api, named, post, statusOf } from "./http";
+import { ask, readLatest } from "./session";
 
-/** What the cluster has stored under a key now, by a linearizable read. undefined: nothing. */
-export async function current(key: Bytes): Promise<Api["Envelope"] | undefined> {
+/** Within the default of `limits.txn_operations`, and of `limits.txn_bytes` even for the longest keys. */
+const READS_PER_TXN = 500;
+
+/** What the cluster has stored under a key, now or at a revision, by a linearizable read. undefined: nothing. */
+export async function current(key: Bytes, revision?: number): Promise<Api["Envelope"] | undefined> {
   try {
-    const [text] = await ask({ path: named("keys", key) });
-    return JSON.parse(text);
+    return await readLatest(named("keys", key, { revision }));
   } catch (error) {
     if (statusOf(error) === 404) return undefined;
     throw error;
   }
+}
+
+/** A key as a transaction names it. */
+export function keyFields(key: Bytes): { key: string } | { key_b64: string } {
+  const text = toText(key);
+  return text === null ? { key_b64: btoa(key) } : { key: text };
+}
+
+/** Like `current`, for many keys. Absent keys are left out. */
+export async function currentOf(keys: Bytes[]): Promise<Map<Bytes, Api["Envelope"]>> {
+  const found = new Map<Bytes, Api["Envelope"]>();
+  const left = [...keys];
+  while (left.length) {
+    const part = left.splice(-READS_PER_TXN);
+    // biome-ignore lint/suspicious/noThenProperty: the API names the field
+    const [text] = await ask(post("/v1/txn", { then: part.map((key) => ({ get: keyFields(key) })) }));
+    const { results }: { results: { get: Api["StepItems"] }[] } = JSON.parse(text);
+    for (const item of results.flatMap(({ get }) => get.items)) found.set(keyOf(item), item);
+    // `more` stands for a value that did not fit into the response. Reading one of them alone guarantees progress.
+    const [first, ...rest] = part.filter((key, at) => results[at]?.get.more && !found.has(key));
+    const item = first && (await current(first));
+    if (item) found.set(first, item);
+    left.push(...rest);
+  }
+  return found;
 }
 
 /** The exact id of a lease. JavaScript rounds the large ones that clients of etcd may choose. */

@@ -14,7 +14,7 @@ export type Answer<T> = {
 /** When to read again: when the store changes, only after writes of this page, or every so many milliseconds. */
 type Refresh = "live" | "still" | number;
 
-const RETRY_MS = 2000;
+export const RETRY_MS = 2000;
 
 /** Calls `work` again and again, with a pause after each call, while the tab can be seen. Returns how to stop. */
 export function repeat(pause: number, work: () => Promise<void> | void): () => void {

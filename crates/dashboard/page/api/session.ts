@@ -15,6 +15,8 @@ const OWN_WRITE_MS = 5000;
 
 export const token = signal(sessionStorage.getItem(STORED));
 export const caller = signal<Api["CallerBody"] | null>(null);
+/** The CA of `mmapd init`, if the page came from such a cluster over TLS. */
+export const clusterCa = signal<Api["ClusterCa"] | null>(null);
 /** Why the page asks for a token. null: it does not. */
 export const signingIn = signal<"wanted" | "needed" | "refused" | null>(null);
 /** Counts how often the store was seen to change. Views read again then. */
@@ -83,11 +85,19 @@ export async function read<T>(path: string, abort?: AbortController): Promise<T>
   return JSON.parse(text);
 }
 
+/** A linearizable read, for what a write depends on. The node's own copy may lack changes. */
+export const readLatest = async <T>(path: string): Promise<T> => JSON.parse((await ask({ path }))[0]);
+
+/** One of several writes. The views read again only after the caller has counted them in `writes`. */
+export async function writePart<T>(call: Call): Promise<T> {
+  const [text, headers] = await ask(call);
+  written = { revision: Number(headers.get("Mmapd-Revision")), until: performance.now() + OWN_WRITE_MS };
+  return JSON.parse(text || "null");
+}
+
 export async function write<T>(call: Call): Promise<T> {
   try {
-    const [text, headers] = await ask(call);
-    written = { revision: Number(headers.get("Mmapd-Revision")), until: performance.now() + OWN_WRITE_MS };
-    return JSON.parse(text || "null");
+    return await writePart(call);
   } finally {
     writes.value += 1;
   }

@@ -2,7 +2,7 @@ import type { VNode } from "preact";
 import type { Api } from "../api/http";
 import { useQuery } from "../api/query";
 import { count } from "../format";
-import { CopyCurl, Facts } from "../parts/controls";
+import { CopyCurl, Facts, Revision } from "../parts/controls";
 import { Backups } from "./Backups";
 import { Events } from "./Events";
 import { HealthCard } from "./Health";
@@ -26,7 +26,7 @@ function Overview({ of, status }: { of: Api["ClusterBody"]; status?: Api["Status
           "Voters up": `${voters.filter((member) => member.answers).length} of ${voters.length}`,
           Term: count(of.term),
           Keys: count(status?.keys),
-          Revision: count(status?.revision),
+          Revision: status && <Revision of={status.revision} />,
           "Feature version": of.rules,
         }}
       />

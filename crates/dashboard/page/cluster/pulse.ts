@@ -1,9 +1,9 @@
 // What the page asks its node all the time, whatever view it shows.
 
 import { computed, signal } from "@preact/signals";
-import { type Api, statusOf } from "../api/http";
+import { type Api, send, statusOf } from "../api/http";
 import { repeat } from "../api/query";
-import { ask, caller, changes, may } from "../api/session";
+import { ask, caller, changes, clusterCa, may, token } from "../api/session";
 
 /** A leader reports a member after one election time-out of silence. With this pause that shows within two seconds. */
 const MEMBERS_MS = 400;
@@ -13,6 +13,9 @@ const PATIENCE_MS = 5000;
 const HEALTH_MS = 3000;
 /** The checks themselves wait some seconds for a member that hangs. */
 const HEALTH_PATIENCE_MS = 10_000;
+
+/** A rotation changes the CA. */
+const CA_MS = 10_000;
 
 export const HEALTH_PATH = "/v1/cluster/health";
 
@@ -50,10 +53,19 @@ async function checkHealth(): Promise<void> {
   health.value = { ...result, time: Date.now(), lineup: before };
 }
 
+/** Keeps the last CA after a failure, because reading it needs a quorum. A cluster may also have none. */
+async function readCa(): Promise<void> {
+  if (location.protocol !== "https:") return;
+  clusterCa.value = await send({ path: "/v1/cluster/ca" }, token.peek(), AbortSignal.timeout(PATIENCE_MS))
+    .then((response) => response.json())
+    .catch(() => clusterCa.peek());
+}
+
 /** Returns how to stop. */
 export function follow(): () => void {
   let revisions: (string | null)[] = [];
   const stops = [
+    repeat(CA_MS, readCa),
     repeat(OTHERS_MS, async () => {
       await get<Api["CallerBody"]>("/v1/whoami", (answer, headers) => {
         // A follower may know a revision before it has applied it. So each one counts in two rounds.

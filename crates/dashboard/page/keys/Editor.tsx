@@ -7,7 +7,6 @@ import { type Api, explain, isUnknown, once, statusOf } from "../api/http";
 import { current, leaseOf } from "../api/keys";
 import { write } from "../api/session";
 import { type Bytes, type Notation, showKey, toText } from "../bytes";
-import { count } from "../format";
 import { Code } from "../parts/Code";
 import { confirm } from "../parts/Confirm";
 import { announce, Button, Check, CopyCurl, Field, Select } from "../parts/controls";
@@ -26,7 +25,7 @@ function Conflict({ stored, mine, onInsist, onTake }: Versions & { onInsist: () 
   return (
     <section class="notice stack" aria-label="Conflict">
       <h3 ref={heading} tabIndex={-1}>
-        Not saved: {stored ? `this key is now at revision ${count(stored.mod_revision)}` : "this key has been deleted"}
+        Not saved: {stored ? `this key is now at revision ${stored.mod_revision}` : "this key has been deleted"}
       </h3>
       <div class="change">
         <div class="row">
@@ -51,7 +50,10 @@ function asValue(draft: Draft): Value {
   return text === null ? { value: btoa(bytes), encoding: "base64", content_type } : { value: text, content_type };
 }
 
-export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
+/** With `onLeave`, the editor is compact for a table's row, and closing it stays in the view. */
+type Props = { id: Bytes; draft: Draft; onLeave?: () => void };
+
+export function Editor({ id, draft, onLeave }: Props): VNode {
   const form = useRef<HTMLFormElement>(null);
   const [state, setState] = useState<{ isBusy?: boolean; error?: string; conflict?: Versions }>({});
   const [setAside, putAside] = useState<Draft | null>(null);
@@ -69,9 +71,12 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
   useEffect(() => () => void (isUnsaved(id) || setDraft(id, null)), [id]);
 
   const close = (link: string): void => {
-    form.current?.closest("section")?.focus();
     // The user may have gone on to another key while this one was saved.
-    if (form.current) go(link);
+    if (form.current && onLeave) onLeave();
+    else if (form.current) {
+      form.current.closest("section")?.focus();
+      go(link);
+    }
     setDraft(id, null);
   };
   const cancel = (): void => {
@@ -126,11 +131,22 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
     change({ name: { ...draft.name, ...name }, base: undefined });
     setState({ isBusy: state.isBusy });
   };
+  const isOneLine = !draft.text.includes("\n");
+  const onKeyDown = (event: KeyboardEvent): void => {
+    if (event.isComposing || !(event.target as Element).closest(".code")) return;
+    const savesAlone = isOneLine && !event.shiftKey;
+    if (event.key === "Escape") cancel();
+    else if (event.key === "Enter" && (savesAlone || event.ctrlKey || event.metaKey)) form.current?.requestSubmit();
+    else return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
 
   return (
     <form
       ref={form}
-      class="stack"
+      class={onLeave ? "stack tight" : "stack"}
+      onKeyDownCapture={onLeave && onKeyDown}
       onSubmit={(event) => {
         event.preventDefault();
         if (!invalid) void save(draft);
@@ -157,7 +173,8 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
       <div class="row">
         <p class={invalid ? "grow small bad" : "grow small muted"} role="status">
           {language === "json" && (invalid ? `Not JSON: ${invalid} ` : "Valid JSON. ")}
-          {draft.hasCrlf && "CRLF line endings."}
+          {draft.hasCrlf && "CRLF line endings. "}
+          {onLeave && (isOneLine ? "Enter saves, Shift+Enter adds a line." : "Ctrl+Enter saves.")}
         </p>
         {language === "json" && (
           <>
@@ -169,17 +186,26 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
             </Button>
           </>
         )}
-        <Select<Notation> label="Value as" value={draft.as} options={["text", "hex", "base64"]} onChange={convert} />
+        {(!onLeave || draft.as !== "text") && (
+          <Select<Notation> label="Value as" value={draft.as} options={["text", "hex", "base64"]} onChange={convert} />
+        )}
       </div>
-      <div class="row">
-        <Field label="Content type" value={draft.type} placeholder={contentType} onInput={(type) => change({ type })} />
-        <Field
-          label="Time to live"
-          value={draft.ttl}
-          placeholder={draft.base?.lease ? `expires with lease ${leaseOf(draft.base)}` : "none, or 30s, 5m, 1h"}
-          onInput={(ttl) => change({ ttl })}
-        />
-      </div>
+      {!onLeave && (
+        <div class="row">
+          <Field
+            label="Content type"
+            value={draft.type}
+            placeholder={contentType}
+            onInput={(type) => change({ type })}
+          />
+          <Field
+            label="Time to live"
+            value={draft.ttl}
+            placeholder={draft.base?.lease ? `expires with lease ${leaseOf(draft.base)}` : "none, or 30s, 5m, 1h"}
+            onInput={(ttl) => change({ ttl })}
+          />
+        </div>
+      )}
       {state.error && (
         <p class="notice bad" role="alert">
           {state.error}

@@ -10,7 +10,7 @@ import { type Bytes, hexDump, showKey, toLossyText } from "../bytes";
 import { clock, count, duration, millis, size } from "../format";
 import { Code } from "../parts/Code";
 import { confirm } from "../parts/Confirm";
-import { Button, CopyCurl, Empty, Facts, Pending, Select, Tabs } from "../parts/controls";
+import { Button, CopyCurl, Empty, Facts, Pending, Revision, Select, Tabs } from "../parts/controls";
 import { restoreKey } from "../past/restore";
 import { Versions } from "../past/Versions";
 import { param } from "../route";
@@ -50,10 +50,10 @@ function Value({ name, item }: { name: Bytes; item: Item }): VNode {
   );
 }
 
-function remove(name: Bytes, item: Item): void {
+export function remove(name: Bytes, item: Item): void {
   confirm({
     title: "Delete this key?",
-    text: `${showKey(name)} will be deleted, unless it has changed since revision ${count(item.mod_revision)}.`,
+    text: `${showKey(name)} will be deleted, unless it has changed since revision ${item.mod_revision}.`,
     action: "Delete",
     calls: [{ method: "DELETE", path: named("keys", name), headers: onlyAt(item.mod_revision) }],
     done: `${showKey(name)} is deleted.`,
@@ -88,9 +88,7 @@ export function KeyPane({ name }: { name: Bytes }): VNode {
   const isHistory = param("tab") === "history";
   const absent =
     statusOf(answer.error) === 404 ? (
-      <Empty icon="key">
-        {then === undefined ? "Key not found." : `The key did not exist at revision ${count(then)}.`}
-      </Empty>
+      <Empty icon="key">{then === undefined ? "Key not found." : `The key did not exist at revision ${then}.`}</Empty>
     ) : (
       <Pending of={answer} />
     );
@@ -131,8 +129,8 @@ export function KeyPane({ name }: { name: Bytes }): VNode {
             Type: type,
             Size: size(item.size),
             Version: count(item.version),
-            Revision: count(item.mod_revision),
-            "Created at revision": count(item.create_revision),
+            Revision: <Revision of={item.mod_revision} />,
+            "Created at revision": <Revision of={item.create_revision} />,
             Changed: item.changed_at && clock(item.changed_at),
             "Expires in": then === undefined && about?.ttl && duration(millis(about.ttl)),
             Lease: about?.lease && <a href={url("#/leases", { lease: leaseOf(about) })}>{leaseOf(about)}</a>,

@@ -86,7 +86,7 @@ function Folder({ name, parent, level, keys }: Entry & { keys?: number }): VNode
   const bytes = useContext(Sizes).get(name) ?? sizes.get(name);
   const choose = (): void => {
     setOpen([name], level === 1 || !(isSelected && isOpen));
-    go(linkTo({ folder: name, tab: param("tab") === "watch" && "watch" }));
+    go(linkTo({ folder: name, tab: ["changes", "watch"].find((tab) => tab === param("tab")) }));
   };
   return (
     <>

@@ -43,7 +43,7 @@ const theme = EditorView.theme({
   "&.cm-focused": { outline: "none" },
   ".cm-scroller": { font: "inherit" },
   ".cm-content": { padding: "10px 0", caretColor: "var(--text)" },
-  ".cm-content:not([aria-readonly])": { minHeight: "10em" },
+  ".cm-content:not([aria-readonly])": { minHeight: "var(--editor-height, 10em)" },
   ".cm-gutters": { background: "none", border: "none", color: "var(--muted)", padding: "0 6px" },
   ".cm-specialChar": { color: "var(--bad)" },
   ".cm-tooltip": { background: "var(--surface)" },

@@ -47,6 +47,21 @@ export function Button({ onClick, kind, icon, label, disabled, children }: Butto
   );
 }
 
+/** A button that is disabled until its work is done. `busy` is its text meanwhile. */
+export function SlowButton({ onClick, busy, children, ...rest }: ButtonProps & { busy?: string }): VNode {
+  const [isBusy, setBusy] = useState(false);
+  const run = async (): Promise<void> => {
+    setBusy(true);
+    await onClick();
+    setBusy(false);
+  };
+  return (
+    <Button {...rest} disabled={isBusy} onClick={run}>
+      {(isBusy && busy) || children}
+    </Button>
+  );
+}
+
 async function copy(text: string): Promise<void> {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   // Pages from plain HTTP have only this older way.
@@ -90,6 +105,20 @@ export function CopyCurl({ of }: { of: string | (() => Call[]) }): VNode {
   );
 }
 
+/** A revision number, which a click copies. */
+export function Revision({ of }: { of: number }): VNode {
+  const onClick = (): Promise<void> =>
+    copy(String(of)).then(
+      () => announce(`Revision ${of} copied.`),
+      (error) => announce(explain(error)),
+    );
+  return (
+    <Button kind="revision" label={`Copy revision ${of}`} onClick={onClick}>
+      {of}
+    </Button>
+  );
+}
+
 /** A shell command with a button that copies it. */
 export function Command({ text }: { text: string }): VNode {
   return (
@@ -102,9 +131,14 @@ export function Command({ text }: { text: string }): VNode {
   );
 }
 
-/** A message of the server, in which commands and settings stand between backticks. */
+/** Matches a quoted name, so that backticks inside it stay text, or else a command between backticks. */
+const NAME_OR_COMMAND = /("(?:[^"\\]|\\.)*"|`(?:mmapctl|mmapd|etcdctl) [^`]*`)/;
+
+/** A message of the server, with its commands set as code. */
 export function Prose({ text }: { text: string }): VNode {
-  return <p>{text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? <code key={at}>{part}</code> : part))}</p>;
+  const render = (part: string, at: number): VNode | string =>
+    at % 2 && part.startsWith("`") ? <code key={at}>{part.slice(1, -1)}</code> : part;
+  return <p>{text.split(NAME_OR_COMMAND).map(render)}</p>;
 }
 
 /** Links of which one leads to what is shown. */

@@ -1,13 +1,11 @@
 // How a folder differs between two revisions.
 
 import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { type Api, url } from "../api/http";
 import { useQuery } from "../api/query";
 import { type Bytes, showKey } from "../bytes";
-import { count } from "../format";
 import { linkTo } from "../keys/place";
-import { Button, Empty, More, Pending } from "../parts/controls";
+import { Empty, More, Pending, SlowButton } from "../parts/controls";
 import { href, param, replace } from "../route";
 import { Diff } from "./Diff";
 import { keyOfDifference, nextPage, restoreFolder } from "./restore";
@@ -36,7 +34,7 @@ function Page({
     if (next) return <Page prefix={prefix} path={next} isFirst={isFirst} skipped={skipped + 1} />;
     return isFirst ? (
       <Empty icon="check">
-        No difference between revisions {count(data.from)} and {count(data.to)}.
+        No difference between revisions {data.from} and {data.to}.
       </Empty>
     ) : null;
   }
@@ -77,7 +75,7 @@ export function Comparison({ prefix, path, from }: { prefix: Bytes; path: string
     <>
       {from !== undefined && (
         <label class="row muted">
-          From revision {count(from)} to
+          From revision {from} to
           <input
             type="text"
             inputMode="numeric"
@@ -94,15 +92,9 @@ export function Comparison({ prefix, path, from }: { prefix: Bytes; path: string
 }
 
 export function RestoreFolder({ prefix, revision }: { prefix: Bytes; revision: number }): VNode {
-  const [isBusy, setBusy] = useState(false);
-  const begin = async (): Promise<void> => {
-    setBusy(true);
-    await restoreFolder(prefix, revision);
-    setBusy(false);
-  };
   return (
-    <Button kind="primary" icon="past" disabled={isBusy} onClick={begin}>
-      {isBusy ? "Comparing…" : "Restore this folder"}
-    </Button>
+    <SlowButton kind="primary" icon="past" busy="Comparing…" onClick={() => restoreFolder(prefix, revision)}>
+      Restore this folder
+    </SlowButton>
   );
 }

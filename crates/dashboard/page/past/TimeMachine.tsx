@@ -6,9 +6,9 @@ import { type Api, explain, type Query, url } from "../api/http";
 import { useQuery } from "../api/query";
 import { read } from "../api/session";
 import type { Bytes } from "../bytes";
-import { clock, count } from "../format";
+import { clock, historyEnd } from "../format";
 import { revision } from "../keys/place";
-import { announce, Button } from "../parts/controls";
+import { announce, Button, Revision } from "../parts/controls";
 import { Icon } from "../parts/Icon";
 import { go, href, replace } from "../route";
 import { GoToTime, TimeScale } from "./TimeScale";
@@ -38,7 +38,15 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
     <section class="card time-machine" aria-label="Time machine">
       <Icon name="past" />
       <p class="moment">
-        <strong>{then === undefined ? "Now" : `Revision ${count(then)}`}</strong>
+        <strong>
+          {then === undefined ? (
+            "Now"
+          ) : (
+            <>
+              Revision <Revision of={then} />
+            </>
+          )}
+        </strong>
         <span class="muted small">
           {then === undefined
             ? "Drag to go back in time"
@@ -50,7 +58,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
         </span>
       </p>
       <div class="row nowrap slider">
-        <span class="muted small">{count(oldest)}</span>
+        <span class="muted small">{oldest}</span>
         <div class="grow track">
           <input
             type="range"
@@ -69,7 +77,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
           />
           <TimeScale prefix={prefix} oldest={oldest} newest={data ? newest : oldest} />
         </div>
-        <span class="muted small">{count(newest)}</span>
+        <span class="muted small">{newest}</span>
       </div>
       <div class="row nowrap">
         <Button
@@ -91,6 +99,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
         </Button>
       </div>
       <GoToTime prefix={prefix} />
+      {data && then !== undefined && oldest > 0 && <p class="history-end muted small">{historyEnd(data)}</p>}
     </section>
   );
 }

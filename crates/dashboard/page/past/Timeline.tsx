@@ -4,9 +4,10 @@ import type { VNode } from "preact";
 import { type Api, url } from "../api/http";
 import { useQuery } from "../api/query";
 import { type Bytes, keyOf, showKey } from "../bytes";
-import { clock, count } from "../format";
+import { clock, count, historyEnd } from "../format";
 import { linkTo } from "../keys/place";
-import { Empty, More, Pending } from "../parts/controls";
+import { Empty, More, Pending, Revision } from "../parts/controls";
+import { Undo } from "./Undo";
 
 export const CAUSES = { request: "deleted", ttl: "expired", lease: "lease ended" };
 
@@ -27,32 +28,35 @@ export function Timeline({ prefix, before }: { prefix: Bytes; before?: number })
   const answer = useQuery<Api["RevisionPage"]>(url("/v1/history", { prefix, before, limit: 15 }));
   const { data } = answer;
   if (!data) return <Pending of={answer} />;
+  const end = historyEnd(data);
   if (!data.items.length)
     return (
       <Empty icon="past">
-        {data.oldest_revision ? "The history has no changes to these keys." : "Nothing has been written here yet."}
+        {end ? `No changes to these keys are known. ${end}` : "Nothing has been written here yet."}
       </Empty>
     );
   return (
     <div class="lines">
       {data.items.map((item) => (
-        <a key={item.revision} class="line" href={linkTo({ folder: prefix, revision: item.revision, tab: "step" })}>
-          <span class="revision">{count(item.revision)}</span>
-          <span class="grow clipped">
+        <div key={item.revision} class="line">
+          <Revision of={item.revision} />
+          <a class="grow clipped" href={linkTo({ folder: prefix, revision: item.revision, tab: "step" })}>
             <code>{showKey(keyOf(item))}</code>
             {item.puts + item.deletes > 1 && <span class="muted"> and {count(item.puts + item.deletes - 1)} more</span>}
-          </span>
+          </a>
           <Author name={item.by} />
           {item.puts > 0 && <ChangeTag isPut reason={item.reason} />}
           {item.deletes > 0 && <ChangeTag isPut={false} reason={item.reason} />}
           <time>{clock(item.at)}</time>
-        </a>
+          <Undo revision={item.revision} name={prefix} />
+        </div>
       ))}
       {data.next_before && (
         <More>
           <Timeline prefix={prefix} before={data.next_before} />
         </More>
       )}
+      {!data.more && end && <p class="line muted">{end}</p>}
     </div>
   );
 }

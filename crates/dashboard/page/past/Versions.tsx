@@ -1,17 +1,18 @@
 // The versions of one key, and the difference between any two of them.
 
 import type { VNode } from "preact";
-import { type Api, named, statusOf } from "../api/http";
+import { type Api, named, Problem, statusOf } from "../api/http";
 import { useQuery } from "../api/query";
 import { may } from "../api/session";
 import type { Bytes } from "../bytes";
-import { clock, count } from "../format";
-import { Button, Empty, More, Pending } from "../parts/controls";
+import { clock, historyEnd } from "../format";
+import { Button, Empty, More, Pending, Revision } from "../parts/controls";
 import { href, numberParam, replace } from "../route";
 import { preview } from "../values";
 import { Diff } from "./Diff";
 import { restoreKey } from "./restore";
 import { Author, ChangeTag } from "./Timeline";
+import { Undo } from "./Undo";
 
 type Pair = { from: number; to: number };
 
@@ -24,8 +25,8 @@ function Between({ name, from, to }: Pair & { name: Bytes }): VNode {
   return (
     <div class="change" aria-busy={before.isLoading || after.isLoading}>
       <div class="row">
-        <span class="tag bad">− revision {count(from)}</span>
-        <span class="tag good">+ revision {count(to)}</span>
+        <span class="tag bad">− revision {from}</span>
+        <span class="tag good">+ revision {to}</span>
       </div>
       {missing ? <Pending of={missing} /> : <Diff from={before.data} to={after.data} />}
     </div>
@@ -48,7 +49,7 @@ function Lines({ name, page, pair }: { name: Bytes; page: Api["Past"]; pair: Pai
               onChange={() => replace(href({ ...pair, [side]: item.revision }))}
             />
           ))}
-          <span class="revision">{count(item.revision)}</span>
+          <Revision of={item.revision} />
           <code class="grow clipped">{preview(item)}</code>
           <Author name={item.by} />
           <ChangeTag isPut={item.type === "put"} reason={item.reason} />
@@ -63,6 +64,7 @@ function Lines({ name, page, pair }: { name: Bytes; page: Api["Past"]; pair: Pai
               Restore
             </Button>
           )}
+          <Undo revision={item.revision} name={name} isKey />
         </div>
       ))}
       {page.next_before && (
@@ -70,9 +72,7 @@ function Lines({ name, page, pair }: { name: Bytes; page: Api["Past"]; pair: Pai
           <Older name={name} before={page.next_before} pair={pair} />
         </More>
       )}
-      {!page.more && page.oldest_revision > 0 && (
-        <p class="line muted">The history begins after revision {count(page.oldest_revision)}.</p>
-      )}
+      {!page.more && page.oldest_revision > 0 && <p class="line muted">{historyEnd(page)}</p>}
     </>
   );
 }
@@ -85,9 +85,16 @@ function Older({ name, before, pair }: { name: Bytes; before: number; pair: Pair
 /** `latest` changes when the key does. */
 export function Versions({ name, latest }: { name: Bytes; latest?: number }): VNode {
   const answer = useQuery<Api["Past"]>(named("history", name, { limit: PAGE }), "still", latest);
+  if (answer.error instanceof Problem && answer.error.status === 404) {
+    const end = historyEnd(answer.error.body);
+    return (
+      <Empty icon="past">{end ? `No changes to this key are known. ${end}` : "This key has never existed."}</Empty>
+    );
+  }
   if (!answer.data) return <Pending of={answer} />;
   const [last, previous] = answer.data.items;
-  if (!last) return <Empty icon="past">The last change of this key is older than the history.</Empty>;
+  if (!last)
+    return <Empty icon="past">The last change of this key is older than the history. {historyEnd(answer.data)}</Empty>;
   const pair = {
     from: numberParam("from") ?? previous?.revision ?? last.revision - 1,
     to: numberParam("to") ?? last.revision,

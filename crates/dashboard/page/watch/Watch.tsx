@@ -6,10 +6,11 @@ import { useEffect, useState } from "preact/hooks";
 import { type Api, url } from "../api/http";
 import { repeat, useQuery } from "../api/query";
 import { type Bytes, keyOf, showKey } from "../bytes";
-import { clock, count, plural } from "../format";
+import { clock, plural } from "../format";
 import { foldersOf, linkTo } from "../keys/place";
-import { Button, Pending } from "../parts/controls";
+import { Button, Pending, Revision } from "../parts/controls";
 import { Author, ChangeTag } from "../past/Timeline";
+import { Undo } from "../past/Undo";
 import { preview } from "../values";
 import type { News } from "./feed";
 import { subscribe } from "./subscribe";
@@ -117,7 +118,7 @@ function Live({ prefix, page, setGaps }: Props & { page: Api["Page"] }): VNode {
           {state}
         </span>
         <span class="muted grow">
-          {plural(board.total, "change")}, up to revision {count(board.seen)}
+          {plural(board.total, "change")}, up to revision {board.seen}
         </span>
         <Button onClick={() => setPaused(!isPaused)}>{isPaused ? "Resume" : "Pause"}</Button>
         <Button onClick={clear}>Clear</Button>
@@ -136,15 +137,18 @@ function Live({ prefix, page, setGaps }: Props & { page: Api["Page"] }): VNode {
       )}
       <div class="lines">
         {board.changes.map((change, at) => (
-          <a key={board.total - at} class="line" href={linkTo({ key: change.key })}>
-            <span class="revision">{count(change.revision)}</span>
-            <code class="grow clipped">
-              {showKey(change.key)} <span class="muted">{change.text}</span>
-            </code>
+          <div key={board.total - at} class="line">
+            <Revision of={change.revision} />
+            <a class="grow clipped" href={linkTo({ key: change.key })}>
+              <code>
+                {showKey(change.key)} <span class="muted">{change.text}</span>
+              </code>
+            </a>
             <Author name={change.by} />
             <ChangeTag isPut={change.isPut} reason={change.reason} />
             <time>{clock(change.time)}</time>
-          </a>
+            <Undo revision={change.revision} name={prefix} />
+          </div>
         ))}
       </div>
     </>

@@ -1,0 +1,143 @@
+// Reverses what one revision did and keeps later work, like `mmapctl undo`.
+
+import type { VNode } from "preact";
+import { quote } from "../api/curl";
+import { type Api, explain, statusOf, url } from "../api/http";
+import { current, currentOf, leaseOf } from "../api/keys";
+import { may, mayAll, readLatest } from "../api/session";
+import { type Bytes, showKey, toText } from "../bytes";
+import { Preview, type Skipped } from "../changes/Preview";
+import { planOf, summary, type Write } from "../changes/writes";
+import { millis, plural } from "../format";
+import { confirm, inform } from "../parts/Confirm";
+import { Command, SlowButton } from "../parts/controls";
+import { isSame } from "../values";
+import { differences, keyOfDifference } from "./restore";
+
+type Difference = Api["Difference"];
+/** The part of a revision that is undone: a folder, or a single key. */
+type Scope = { name: Bytes; isKey?: boolean };
+
+/** The node reports this remaining time for a TTL that has run out. */
+const EXPIRED_MS = 1;
+
+async function changesOf(revision: number, { name, isKey }: Scope): Promise<Difference[]> {
+  if (!isKey) return differences(name, { from: revision - 1, to: revision }, `mmapctl undo ${revision}`);
+  // A diff needs the permission for a whole prefix.
+  const [from, to] = await Promise.all([current(name, revision - 1), current(name, revision)]);
+  return isSame(from, to) ? [] : [{ from, to }];
+}
+
+/** Why old values cannot be attached to their leases again, by lease ID. */
+async function unusableLeases(changes: Difference[]): Promise<Map<string | undefined, string>> {
+  const reasons = new Map<string | undefined, string>();
+  for (const id of new Set(changes.flatMap(({ from }) => leaseOf(from) ?? []))) {
+    await readLatest(`/v1/leases/${id}`).catch((error) => {
+      if (![403, 404].includes(statusOf(error))) throw error;
+      reasons.set(id, statusOf(error) === 404 ? "its lease has ended" : "no access to its lease");
+    });
+  }
+  return reasons;
+}
+
+async function reverse(changes: Difference[]): Promise<{ writes: Write[]; skipped: Skipped[]; undone: number }> {
+  const stored = await currentOf(changes.map(keyOfDifference));
+  const leases = await unusableLeases(changes);
+  const writes: Write[] = [];
+  const skipped: Skipped[] = [];
+  for (const change of changes) {
+    const key = keyOfDifference(change);
+    const now = stored.get(key);
+    const { from, to } = change;
+    if (isSame(now, from)) continue;
+    let reason = leases.get(leaseOf(from));
+    if ((millis(from?.ttl) ?? Infinity) <= EXPIRED_MS) reason = "its TTL has expired";
+    // A key that was registered again with another lease is later work, even with the same value.
+    if (!isSame(now, to) || leaseOf(now) !== leaseOf(to))
+      reason = `${!now ? "deleted" : to ? "changed" : "recreated"} since`;
+    if (reason) skipped.push({ key, reason });
+    else writes.push({ key, now, next: from });
+  }
+  return { writes, skipped, undone: changes.length - writes.length - skipped.length };
+}
+
+/** How many keys the revision wrote or deleted outside the scope. undefined: the caller may not know. */
+async function countOutside(revision: number, { name, isKey }: Scope): Promise<number | undefined> {
+  if (!name) return 0;
+  if (!mayAll("read", "")) return undefined;
+  const countIn = async (prefix: Bytes): Promise<number> => {
+    const path = url("/v1/history", { prefix, after: revision - 1, before: revision + 1 });
+    const [found] = (await readLatest<Api["RevisionPage"]>(path)).items;
+    return found ? found.puts + found.deletes : 0;
+  };
+  return (await countIn("")) - (isKey ? 1 : await countIn(name));
+}
+
+/** The `mmapctl` command with the same effect, if there is one. */
+function commandFor(revision: number, { name, isKey }: Scope, outside?: number): string | null {
+  if (outside === 0) return `mmapctl undo ${revision}`;
+  const prefix = toText(name);
+  if (isKey || prefix !== showKey(name)) return null;
+  return `mmapctl undo ${revision} --prefix${prefix.startsWith("-") ? "=" : " "}${quote(prefix)}`;
+}
+
+function PartNotice({ revision, name, outside }: { revision: number; name: Bytes; outside?: number }): VNode {
+  return (
+    <div class="notice row">
+      <p class="grow">
+        This undo covers only <code>{showKey(name)}</code>. Revision {revision}{" "}
+        {outside ? `also changed ${plural(outside, "other key")}.` : "may also have changed other keys."}
+      </p>
+      {outside && mayAll("write", "") && (
+        <SlowButton busy="Comparing…" onClick={() => undo(revision, { name: "" })}>
+          Preview the whole revision
+        </SlowButton>
+      )}
+    </div>
+  );
+}
+
+async function undo(revision: number, scope: Scope): Promise<void> {
+  try {
+    const changes = await changesOf(revision, scope);
+    const { writes, skipped, undone } = await reverse(changes);
+    const outside = await countOutside(revision, scope);
+    const command = writes.length > 0 && commandFor(revision, scope, outside);
+    const plan = planOf(writes, "undo");
+    const sentences = [
+      writes.length ? summary(writes) : "There is nothing to undo.",
+      changes.length === 0 && "The revision left the values as they were.",
+      skipped.length > 0 && `Skips ${plural(skipped.length, "key")}.`,
+      undone > 0 && `The change is already undone for ${plural(undone, "key")}.`,
+      plan.text,
+    ];
+    confirm({
+      ...plan,
+      title: `Undo ${outside === 0 ? "" : "part of "}revision ${revision}?`,
+      action: "Undo",
+      text: sentences.filter(Boolean).join(" "),
+      preview: (
+        <>
+          {outside !== 0 && <PartNotice revision={revision} name={scope.name} outside={outside} />}
+          <Preview writes={writes} skipped={skipped} />
+          {command && <Command text={command} />}
+        </>
+      ),
+    });
+  } catch (error) {
+    inform(`Cannot undo revision ${revision}`, explain(error));
+  }
+}
+
+export function Undo({
+  revision,
+  kind = "quiet",
+  ...scope
+}: Scope & { revision: number; kind?: string }): VNode | null {
+  if (!(scope.isKey ? may : mayAll)("write", scope.name)) return null;
+  return (
+    <SlowButton kind={kind} icon="undo" onClick={() => undo(revision, scope)}>
+      Undo this change
+    </SlowButton>
+  );
+}
