@@ -1,6 +1,7 @@
 //! `mmapctl`, as a real program against real nodes: what it prints, and how it ends.
 
 mod apply;
+mod auth_apply;
 mod authors;
 mod configuration;
 mod edit;

@@ -1,5 +1,6 @@
 //! The commands `role`, `token`, `user` and `auth` of `mmapctl`.
 
+mod apply;
 mod jwt;
 
 use std::ffi::OsString;
@@ -365,6 +366,8 @@ pub enum Auth {
     /// Manage the bindings that give roles to JWTs.
     #[command(subcommand)]
     Binding(jwt::Binding),
+    /// Create or replace the issuers, roles and bindings in a file.
+    Apply(apply::Apply),
 }
 
 impl Auth {
@@ -376,6 +379,7 @@ impl Auth {
             Self::Disable => client.set_auth_enabled(false).await?,
             Self::Issuer(it) => return it.run(common, &client).await,
             Self::Binding(it) => return it.run(common, &client).await,
+            Self::Apply(it) => return it.run(common, &client).await,
         };
         show::either(common.output, &status, || {
             let state = match (status.required, status.enabled) {

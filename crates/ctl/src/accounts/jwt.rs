@@ -14,7 +14,7 @@ use client::Client;
 use client::accounts::{BindingInfo, BindingSpec, IssuerInfo, IssuerSpec};
 
 /// The server's limit for the whole request.
-const FILE_MAX: usize = 64 << 10;
+const FILE_MAX: u64 = 64 << 10;
 
 #[derive(Subcommand, Debug)]
 pub enum Issuer {
@@ -65,16 +65,7 @@ impl Issuer {
             }
             Self::Ls => client.issuers().await.map_err(Failure::of_read)?,
         };
-        for IssuerInfo { name, error, key_ids, .. } in &issuers {
-            if let Some(error) = error.as_deref().map(cell) {
-                let kept = if key_ids.is_empty() { "" } else { "; its earlier keys stay valid" };
-                show::aside(&format!(
-                    "warning: cannot fetch the keys of issuer {name:?}: {error}{kept}"
-                ));
-            } else if key_ids.is_empty() {
-                show::aside(&format!("warning: the keys of issuer {name:?} are not fetched yet"));
-            }
-        }
+        issuers.iter().for_each(warn_about_keys);
         if common.output == Output::Json {
             return issuers.iter().try_for_each(show::json);
         }
@@ -90,19 +81,33 @@ impl Issuer {
     }
 }
 
-/// Reads public keys or certificates. Messages omit the path, which may be a pasted key.
+pub(super) fn warn_about_keys(IssuerInfo { name, error, key_ids, .. }: &IssuerInfo) {
+    if let Some(error) = error.as_deref().map(cell) {
+        let kept = if key_ids.is_empty() { "" } else { "; its earlier keys stay valid" };
+        show::aside(&format!("warning: cannot fetch the keys of issuer {name:?}: {error}{kept}"));
+    } else if key_ids.is_empty() {
+        show::aside(&format!("warning: the keys of issuer {name:?} are not fetched yet"));
+    }
+}
+
+/// Reads a text of at most `limit` bytes. Messages omit the path, which may be a pasted secret.
+pub(super) fn read_file(path: &Path, limit: u64) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(limit + 1).read_to_end(&mut bytes));
+    if read.map_err(|why| why.to_string())? as u64 > limit {
+        return Err(format!("it is larger than {} KiB", limit >> 10));
+    }
+    Ok(read_text(&bytes).map_err(|why| why.to_string())?.into_owned())
+}
+
+/// Reads public keys or certificates.
 fn read_public(option: &str, path: &Path) -> Result<String, Failure> {
     let failed = |why: String| Failure::usage(format!("cannot use the file of {option}: {why}"));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(FILE_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|why| failed(why.to_string()))? > FILE_MAX {
-        return Err(failed("it is larger than 64 KiB".into()));
-    }
-    let text = read_text(&bytes).map_err(|why| failed(why.to_string()))?;
+    let text = read_file(path, FILE_MAX).map_err(failed)?;
     if has_private_key(&text) {
         return Err(failed("it contains a private key; give only the public part".into()));
     }
-    Ok(text.into_owned())
+    Ok(text)
 }
 
 #[derive(Subcommand, Debug)]

@@ -1,0 +1,229 @@
+//! `mmapctl auth apply`: makes issuers, roles and bindings match a file.
+//!
+//! Each change is its own request. Bindings are deleted first, so that an entry which the server
+//! rejects cannot delay a revocation, and a renamed binding does not conflict with its old claims.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::Args;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+
+use super::jwt::{read_file, warn_about_keys};
+use super::parse_name;
+use crate::{Common, Failure, show};
+use api::accounts::RoleRights;
+use api::jwt::has_private_key;
+use client::accounts::{BindingSpec, IssuerSpec};
+use client::{CallerRight, Client};
+
+const FILE_MAX: u64 = 4 << 20;
+
+#[derive(Args, Debug)]
+pub struct Apply {
+    /// A JSON object whose `issuers`, `roles` and `bindings` map names to the REST API's bodies. An
+    /// issuer may replace `iss` with `iss_from`, the path of a JWT that it has issued.
+    file: PathBuf,
+    /// Delete the roles and bindings whose names have this prefix and are not in the file.
+    #[arg(long, value_name = "PREFIX", value_parser = parse_prefix)]
+    prune: Option<String>,
+    /// Print the steps, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// An unset shell variable must not delete all roles.
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err("expected a prefix of names, such as ci:") } else { Ok(text.into()) }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Document {
+    #[serde(default, deserialize_with = "by_name")]
+    issuers: BTreeMap<String, IssuerEntry>,
+    #[serde(default, deserialize_with = "by_name")]
+    roles: BTreeMap<String, RoleRights>,
+    #[serde(default, deserialize_with = "by_name")]
+    bindings: BTreeMap<String, BindingSpec>,
+}
+
+/// Unlike a plain map, this rejects a repeated name instead of dropping its first entry.
+fn by_name<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, T>, D::Error> {
+    struct Entries<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Entries<T> {
+        type Value = BTreeMap<String, T>;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("an object with an entry for each name")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+            let mut entries = BTreeMap::new();
+            while let Some(name) = map.next_key::<String>()? {
+                let name = parse_name(&name).map_err(A::Error::custom)?;
+                if entries.contains_key(&name) {
+                    return Err(A::Error::custom(format!("{name:?} is given twice")));
+                }
+                entries.insert(name, map.next_value()?);
+            }
+            Ok(entries)
+        }
+    }
+
+    deserializer.deserialize_map(Entries(PhantomData))
+}
+
+/// An [`IssuerSpec`] whose `iss` may come from a JWT.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IssuerEntry {
+    iss: Option<String>,
+    iss_from: Option<PathBuf>,
+    audience: String,
+    keys: Option<String>,
+    keys_url: Option<String>,
+    ca: Option<String>,
+}
+
+impl IssuerEntry {
+    /// `iss_from` is relative to `directory`.
+    fn resolve(self, directory: &Path) -> Result<IssuerSpec, String> {
+        if self.keys.iter().chain(&self.ca).any(|text| has_private_key(text)) {
+            return Err("it contains a private key; give only the public part".into());
+        }
+        let mut spec = IssuerSpec::default();
+        spec.iss = match (self.iss, self.iss_from) {
+            (Some(iss), None) => iss,
+            (None, Some(path)) => read_iss(&directory.join(path))
+                .map_err(|why| format!("cannot use the file of iss_from: {why}"))?,
+            (None, None) | (Some(_), Some(_)) => return Err("give either iss or iss_from".into()),
+        };
+        spec.audience = self.audience;
+        spec.keys = self.keys;
+        spec.keys_url = self.keys_url;
+        spec.ca = self.ca;
+        Ok(spec)
+    }
+}
+
+/// The administrator chose the file, so the JWT's signature and expiry are irrelevant.
+fn read_iss(path: &Path) -> Result<String, String> {
+    let jwt = read_file(path, FILE_MAX)?;
+    let claims = jwt.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    let claims = claims.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
+    let iss = claims.as_ref().and_then(|claims| claims["iss"].as_str());
+    iss.map(str::to_owned).ok_or_else(|| "expected a JWT with the claim iss".into())
+}
+
+enum Step {
+    DeleteBinding,
+    SetRole(Vec<CallerRight>),
+    SetIssuer(IssuerSpec),
+    SetBinding(BindingSpec),
+    DeleteRole,
+}
+
+impl Step {
+    fn action_and_kind(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::DeleteBinding => ("delete", "binding"),
+            Self::SetRole(_) => ("set", "role"),
+            Self::SetIssuer(_) => ("set", "issuer"),
+            Self::SetBinding(_) => ("set", "binding"),
+            Self::DeleteRole => ("delete", "role"),
+        }
+    }
+
+    async fn run(self, client: &Client, name: &str) -> Result<(), client::Error> {
+        match self {
+            Self::DeleteBinding => client.delete_binding(name).await,
+            Self::SetRole(rights) => client.set_role(name, rights).await.map(drop),
+            Self::SetIssuer(spec) => {
+                client.set_issuer(name, &spec).await.map(|it| warn_about_keys(&it))
+            }
+            Self::SetBinding(spec) => client.set_binding(name, &spec).await.map(drop),
+            Self::DeleteRole => client.delete_role(name).await,
+        }
+    }
+}
+
+impl Apply {
+    pub(super) async fn run(self, common: &Common, client: &Client) -> Result<(), Failure> {
+        let steps = self.plan(client).await.map_err(|it| it.more("nothing was changed"))?;
+        for (name, step) in steps {
+            let (action, kind) = step.action_and_kind();
+            let description = format!("{action} {kind} {name:?}");
+            if !self.dry_run {
+                step.run(client, &name).await.map_err(|error| {
+                    let failure = Failure::from(error).about(&format!("cannot {description}"));
+                    failure.more("the earlier steps were applied, and are safe to repeat")
+                })?;
+            }
+            let step = json!({"action": action, "kind": kind, "name": name});
+            show::either(common.output, &step, || description)?;
+        }
+        Ok(())
+    }
+
+    async fn plan(&self, client: &Client) -> Result<Vec<(String, Step)>, Failure> {
+        let invalid = |why: String| Failure::usage(format!("{}: {why}", self.file.display()));
+        let text = read_file(&self.file, FILE_MAX).map_err(invalid)?;
+        // Serde would accept `[]` as an empty document, which prunes everything.
+        if !text.trim_start().starts_with('{') {
+            return Err(invalid("expected a JSON object with issuers, roles and bindings".into()));
+        }
+        let Document { issuers, roles, bindings } =
+            serde_json::from_str(&text).map_err(|why| invalid(format!("invalid JSON: {why}")))?;
+
+        let mut stale_roles = Vec::new();
+        let mut steps = Vec::new();
+        if let Some(prefix) = &self.prune {
+            for role in client.roles().await.map_err(Failure::of_read)? {
+                if role.name.starts_with(prefix) && !roles.contains_key(&role.name) {
+                    stale_roles.push(role.name);
+                }
+            }
+            stale_roles.sort();
+            for binding in client.bindings().await.map_err(Failure::of_read)? {
+                if binding.name.starts_with(prefix) && !bindings.contains_key(&binding.name) {
+                    steps.push((binding.name, Step::DeleteBinding));
+                }
+            }
+        }
+        for (name, RoleRights { rights }) in roles {
+            // An unset variable in a template must not grant all keys.
+            if rights.iter().any(|right| right.prefix.as_deref() == Some("")) {
+                let why = format!("role {name:?} has an empty prefix; omit it for all keys");
+                return Err(invalid(why));
+            }
+            for scope in rights.iter().flat_map(|right| right.prefix.iter().chain(&right.key)) {
+                show::warn_if_wildcard(scope.as_bytes());
+            }
+            steps.push((name, Step::SetRole(rights)));
+        }
+        for (name, issuer) in issuers {
+            let spec = issuer.resolve(self.file.parent().unwrap_or(&self.file));
+            let spec = spec.map_err(|why| invalid(format!("issuer {name:?}: {why}")))?;
+            steps.push((name, Step::SetIssuer(spec)));
+        }
+        for (name, spec) in bindings {
+            if let Some(role) = spec.roles.iter().find(|it| stale_roles.binary_search(it).is_ok()) {
+                let why = format!("binding {name:?} has role {role:?}, which --prune would delete");
+                return Err(invalid(why));
+            }
+            steps.push((name, Step::SetBinding(spec)));
+        }
+        steps.extend(stale_roles.into_iter().map(|name| (name, Step::DeleteRole)));
+        Ok(steps)
+    }
+}

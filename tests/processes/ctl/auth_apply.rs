@@ -1,0 +1,93 @@
+//! `mmapctl auth apply`.
+
+use std::fs;
+
+use serde_json::{Value as Json, json};
+
+use super::support::jwt;
+use super::support::process::Cluster;
+use super::{Ctl, USAGE, text};
+
+fn document(names: &[(&str, &str)]) -> Json {
+    let issuer = json!({
+        "iss_from": "token", "audience": "mmapd", "keys": jwt::fixed_issuer()["keys"]
+    });
+    let mut document = json!({"issuers": {"ci": issuer}});
+    for (name, subject) in names {
+        let right = json!({"verbs": ["write"], "prefix": format!("{subject}/")});
+        document["roles"][name] = json!({"rights": [right]});
+        document["bindings"][name] = jwt::binding(subject, name);
+    }
+    document
+}
+
+#[test]
+fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
+    let mut cluster = Cluster::new(1, "");
+    cluster.start_all();
+    let ctl = Ctl::of(&cluster);
+    let admin = ctl.says(&["token", "create", "admin", "--role=root"]);
+    let admin = format!("--token={}", admin.trim());
+    ctl.says(&["auth", "enable", &admin]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.json");
+    let sample = jwt::token(json!({"aud": "other", "exp": 1}));
+    fs::write(dir.path().join("token"), format!("\u{feff}{sample}\r\n")).unwrap();
+    let apply = |content: &str, options: &[&str]| {
+        fs::write(&file, format!("\u{feff}{content}\r\n")).unwrap();
+        ctl.run(&[&["auth", "apply", file.to_str().unwrap(), &admin], options].concat())
+    };
+    let steps = |document: &Json, options: &[&str]| {
+        let output = apply(&document.to_string(), options);
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    let writers = || {
+        ["web", "cron", "other"].map(|subject| {
+            let token = format!("--token={}", jwt::token(json!({"sub": subject})));
+            ctl.run(&["put", &format!("{subject}/key"), "1", &token]).status.success()
+        })
+    };
+
+    steps(&document(&[("ci:web", "web"), ("ci:cron", "cron"), ("by-hand", "other")]), &[]);
+    let renamed = document(&[("ci:site", "web")]);
+    let planned = steps(&renamed, &["--prune=ci:", "--dry-run"]);
+    assert!(planned.starts_with("delete binding \"ci:cron\"\n"), "{planned}");
+    assert!(!steps(&document(&[]), &[]).contains("delete"));
+
+    let with_pruned_role = json!({"bindings": {"ci:web": jwt::binding("web", "ci:web")}});
+    let issuer = |fields: &str| format!(r#"{{"issuers": {{"ci": {{"audience": "a"{fields}}}}}}}"#);
+    let role = |right: &str| format!(r#"{{"roles": {{"a": {{"rights": [{right}]}}}}}}"#);
+    for (content, message) in [
+        (String::new(), "a JSON object"),
+        ("{\"roles\": {".into(), "invalid JSON"),
+        ("[]".into(), "a JSON object"),
+        (r#"{"binding": {}}"#.into(), "unknown field `binding`"),
+        (r#"{"roles": {"a": {"rights": []}, "a": {"rights": []}}}"#.into(), "\"a\" is given twice"),
+        (role(r#"{"verbs": ["read"], "prefx": "a/"}"#), "unknown field `prefx`"),
+        (role(r#"{"verbs": ["read"], "prefix": ""}"#), "empty prefix"),
+        (issuer(""), "either iss or iss_from"),
+        (issuer(r#", "iss_from": "access.json""#), "expected a JWT"),
+        (issuer(r#", "iss": "a", "keys": "-----BEGIN PRIVATE KEY-----""#), "a private key"),
+        (with_pruned_role.to_string(), "which --prune would delete"),
+        (" ".repeat(4 << 20), "larger than"),
+    ] {
+        let output = apply(&content, &["--prune=ci:"]);
+        let error = text(&output.stderr);
+        assert_eq!(output.status.code(), USAGE, "{error}");
+        assert!(error.contains(message) && error.contains("nothing was changed"), "{error}");
+    }
+    assert_eq!(apply("{}", &["--prune="]).status.code(), USAGE);
+    assert_eq!(writers(), [true, true, true]);
+
+    assert_eq!(steps(&renamed, &["--prune=ci:"]), planned);
+    assert_eq!(writers(), [true, false, true]);
+    assert!(!steps(&renamed, &["--prune=ci:"]).contains("delete"));
+
+    // An entry that the server rejects does not hold up a revocation.
+    let output = apply(&role(r#"{"verbs": ["fly"]}"#), &["--prune=ci:"]);
+    assert!(!output.status.success() && text(&output.stderr).contains("cannot set role \"a\""));
+    assert_eq!(writers(), [false, false, true]);
+    let last: Json = serde_json::from_str(&steps(&json!({}), &["--prune=ci:", "-ojson"])).unwrap();
+    assert_eq!(last, json!({"action": "delete", "kind": "role", "name": "ci:site"}));
+}
