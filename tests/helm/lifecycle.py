@@ -395,9 +395,8 @@ def log_in_with_a_service_account(release: Release) -> None:
     """An application in another namespace has only the manual's volume."""
     shop = release.neighbour("shop")
     shop.kubectl("create", "serviceaccount", "web")
-    issuer = json.loads(release.kubectl("get", "--raw", "/.well-known/openid-configuration"))["issuer"]
     web = {"namespace": shop.namespace, "name": "web", "prefixes": ["shop/", "$(MMAPD_TOKEN)/"]}
-    release.install(3, access={"issuer": issuer, "serviceAccounts": [web]}, serviceAccount={"create": True})
+    release.install(3, access={"enabled": True, "serviceAccounts": [web]}, serviceAccount={"create": True})
     [volume] = re.findall(r"(?s)```yaml\n(projected:.*?)```", (ROOT / "docs/kubernetes.md").read_text())
     members = release.pods()[1]["spec"]
     shop.kubectl("create", "-f", "-", typed=f"""
@@ -435,13 +434,20 @@ spec:
 
     assert statuses() == [200, 200] and statuses("default") == [401, 401]
     before = release.uids()
-    release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": [web | {"verbs": ["read"]}]})
+    release.mmapctl("role", "set", "by-hand", "--prefix=other/")
+    release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": [web | {"verbs": ["read", "observe"]}]})
     assert statuses() == [200, 403]
     release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": []})
-    assert statuses() == [401, 401] and "web" not in release.mmapctl("role", "ls")
+    roles = release.mmapctl("role", "ls")
+    assert statuses() == [401, 401] and "web" not in roles and "by-hand" in roles
     release.helm("rollback", NAME, "--wait", "--wait-for-jobs")
     release.wait(lambda: statuses() == [200, 403], "the rollback grants the access again")
-    assert release.uids() == before
+    release.helm("rollback", NAME, "--wait", "--wait-for-jobs")
+    release.wait(lambda: statuses() == [401, 401], "a rollback revokes the access")
+    release.upgrade("--wait", "--wait-for-jobs", access={"serviceAccounts": [web]})
+    assert statuses() == [200, 200] and release.uids() == before
+    release.upgrade("--wait", "--wait-for-jobs", access={"enabled": False, "serviceAccounts": []})
+    assert statuses() == [401, 401]
     release.helm("uninstall", NAME, "--wait")
 
 
@@ -547,12 +553,17 @@ def restart_with_cached_names(release: Release, *, drain: bool) -> None:
 def upgrade_from_the_previous_release(release: Release) -> None:
     run("git", "archive", f"--output={release.folder}/chart.tar", f"{PREVIOUS_COMMIT}:deploy/helm")
     release.shell("tar -xf chart.tar")
-    release.install(3, release.folder / "mmapd")
+    # `--wait` would wait for a load balancer.
+    release.helm("install", NAME, release.folder / "mmapd", "--set=service.type=LoadBalancer")
+    release.load_credentials()
+    release.settle(3)
     writer = Writer(release)
     writer.check()
     # With this flag, the values that the old chart lacks have no defaults.
-    release.helm("upgrade", NAME, tools.CHART, "--reuse-values", "--wait")
+    release.helm("upgrade", NAME, tools.CHART, "--reuse-values")
+    release.kubectl("rollout", "status", f"statefulset/{NAME}", "--timeout=5m")
     release.settle(3)
+    assert release.kubectl("get", f"service/{NAME}-client", "--output=jsonpath={.spec.sessionAffinity}") == "ClientIP"
     assert {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()} == {f"mmapd:{VERSION}"}
     writer.check()
     writer.stopped.set()
@@ -577,6 +588,16 @@ SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "drain": (partial(restart_with_cached_names, drain=True), tools.HELM_4),
     "previous-release": (upgrade_from_the_previous_release, tools.HELM_3),
 }
+
+
+def start_control_plane(binaries: Path, programs: Path, stack: ExitStack, logs: Path, controllers: str,
+                        *flags: str) -> Cluster:
+    cluster = Cluster(stack.enter_context(Mmapd(binaries / "mmapd", logs=logs)), programs, stack)
+    run("openssl", "req", "-x509", "-key", "key", "-CA", "cert", "-CAkey", "key", "-subj", "/CN=kubernetes",
+        "-addext", "subjectAltName=DNS:kubernetes.default.svc", "-addext", "basicConstraints=CA:FALSE",
+        "-out", "service.crt", cwd=cluster.folder)
+    with_kubernetes.start(cluster, "5m", controllers, ("--tls-sni-cert-key=service.crt,key", *flags))
+    return cluster
 
 
 def main() -> None:
@@ -608,11 +629,7 @@ def main() -> None:
         shutil.copy(arguments.mmapd, binaries / "mmapd")
         shutil.copy(arguments.mmapctl, binaries / "mmapctl")
         built = image.unpack(binaries, work / "image")
-        cluster = Cluster(stack.enter_context(Mmapd(binaries / "mmapd", logs=LOGS)), programs, stack)
-        run("openssl", "req", "-x509", "-key", "key", "-CA", "cert", "-CAkey", "key", "-subj", "/CN=kubernetes",
-            "-addext", "subjectAltName=DNS:kubernetes.default.svc", "-addext", "basicConstraints=CA:FALSE",
-            "-out", "service.crt", cwd=cluster.folder)
-        with_kubernetes.start(cluster, compaction="5m", controllers=CONTROLLERS, flags=("--tls-sni-cert-key=service.crt,key",))
+        cluster = start_control_plane(binaries, programs, stack, LOGS, CONTROLLERS)
         images = dict.fromkeys([f"mmapd:{VERSION}", "mmapd:next", f"registry.example/mmapd:{VERSION}"], built)
         if arguments.previous:
             previous = shutil.copytree(binaries, work / "previous")

@@ -26,7 +26,7 @@ MONITORING = {"serviceMonitor": True, "alerts": True, "dashboard": True, "labels
 ZONE = {"topologyKey": "topology.kubernetes.io/zone"}
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 WEB = {"name": "web", "namespace": "front", "prefixes": ["web/"]}
-ACCESS = {"issuer": "https://issuer.example", "serviceAccounts": [WEB]}
+ACCESS = {"enabled": True, "serviceAccounts": [WEB]}
 EVERYTHING = {
     "replicas": 5, "listenAddress": "::", "antiAffinity": "required", "monitoring": MONITORING,
     "image": {"repository": "registry.example/mmapd", "tag": "1", "pullSecrets": ["registry"]},
@@ -63,7 +63,7 @@ INVALID: list[tuple[object, str]] = [
     ({"recovery": {"file": "db", "volume": {"emptyDir": {}}}}, "needs replicas=1"),
     ({"recovery": {"file": "db"}, "replicas": 1}, "needs recovery.volume"),
     ({"recovery": {"archive": "s3://a/b/"}, "backup": {"url": "s3://a/b"}}, "must not back up"),
-    ({"access": ACCESS | {"issuer": ""}}, "needs access.issuer"),
+    ({"access": ACCESS | {"enabled": False}}, "needs access.enabled"),
     ({"access": ACCESS | {"serviceAccounts": [WEB, WEB]}}, "front:web twice"),
     ({"access": ACCESS | {"serviceAccounts": [WEB | {"prefixes": ["web/*"]}]}}, "prefixes"),
     ({"access": ACCESS, "etcd": {"service": "open"}}, "needs authentication"),
@@ -183,7 +183,6 @@ def check_platform_values() -> None:
         assert job["spec"]["affinity"].keys() == {"nodeAffinity"} and "serviceAccountName" not in job["spec"]
         assert job["metadata"]["labels"]["team"] == "jobs"
     assert {"ports": [{"port": 15008}]} in objects["NetworkPolicy", "shop-mmapd"]["spec"]["ingress"]
-    assert objects["Service", "shop-mmapd-client"]["spec"]["sessionAffinity"] == "None"
     certificate = objects["Certificate", "shop-mmapd"]["spec"]
     assert certificate["commonName"] in certificate["dnsNames"]
 
@@ -193,6 +192,13 @@ def check_platform_values() -> None:
     by_argo = {"app.kubernetes.io/instance": "application"}
     assert [name for (kind, name), one in objects.items()
             if kind == "Service" and selector <= (one["metadata"]["labels"] | by_argo).items()] == ["shop-mmapd"]
+
+
+def check_session_affinity() -> None:
+    """0.4.0 has it for every type, and `helm template` cannot tell an upgrade from an installation."""
+    for service, affinity in ({}, "ClientIP"), ({"sessionAffinity": None}, "ClientIP"), ({"sessionAffinity": "None"}, "None"):
+        objects = render({"service": {"type": "LoadBalancer", **service}})
+        assert objects["Service", "shop-mmapd-client"]["spec"]["sessionAffinity"] == affinity, service
 
 
 def check_image_registry() -> None:
@@ -251,12 +257,26 @@ def check_access() -> None:
     def jobs(objects: Objects) -> list[Any]:
         return [one for (kind, _), one in objects.items() if kind == "Job"]
 
+    def document(objects: Objects) -> Any:
+        [text] = [one["data"]["access.json"] for one in objects.values() if "access.json" in one.get("data", {})]
+        return json.loads(text)
+
     objects = render(own | {"access": ACCESS}, "--no-hooks")
     assert '"kubernetes.io/metadata.name": "front"' in json.dumps(objects["NetworkPolicy", "shop-mmapd"])
-    # A removed entry is revoked until a Job has succeeded in that.
+    assert document(objects)["bindings"].keys() == {"k8s:front:web"}
+    explicit = render(own | {"access": ACCESS | {"issuer": "https://issuer.example"}}, "--no-hooks")
+    assert document(explicit)["issuers"]["pods"]["iss"] == "https://issuer.example"
+    assert "serviceAccountToken" not in json.dumps(jobs(explicit))
+    # Without `lookup`, removing the last entry must still run a new Job, and restart no member.
+    emptied = render(own | {"access": {"enabled": True}}, "--no-hooks")
+    assert jobs(emptied)[0]["metadata"]["name"] != jobs(objects)[0]["metadata"]["name"]
+    assert not document(emptied)["bindings"]
+    assert emptied["StatefulSet", "shop-mmapd"] == objects["StatefulSet", "shop-mmapd"]
+    # Disabling it revokes everything, until a Job has succeeded in that.
     done = {"status": {"succeeded": 1}}
-    [revoking] = jobs(upgraded(jobs(objects)[0] | done))
-    assert '["auth", "binding", "del", "front:web"]' in json.dumps(revoking)
+    disabled = upgraded(jobs(objects)[0] | done)
+    assert document(disabled) == {"roles": {}, "bindings": {}}
+    [revoking] = jobs(disabled)
     assert jobs(upgraded(revoking)) == [revoking] and not jobs(upgraded(revoking | done))
 
     certificate, key = (f"-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n" for kind in ("CERTIFICATE", "PRIVATE KEY"))
@@ -284,6 +304,7 @@ def main() -> None:
     check_defaults(mmapd)
     check_other_values(mmapd)
     check_platform_values()
+    check_session_affinity()
     check_image_registry()
     check_loopback_names()
     check_quorum_guard()

@@ -37,15 +37,15 @@ auth:
   existingSecret: ""
 
 # Lets pods log in with their service account's token. A Job applies this list; `--wait --wait-for-jobs` waits for it.
-# If it does not finish, see `kubectl logs --all-containers --ignore-errors job/NAME`.
+# If it does not finish, see `kubectl logs job/NAME`.
 access:
-  # `issuer` from `kubectl get --raw /.well-known/openid-configuration`. Setting it restarts the members; changing
-  # the list does not. After clearing it, run `mmapctl auth issuer del pods`.
-  issuer: ""
-  # Each entry becomes a binding and a role named NAMESPACE:NAME.
+  # Changing this restarts the members; changing the list does not.
+  # After disabling it, run `mmapctl auth issuer del pods`.
+  enabled: false
+  # Each entry becomes a binding and a role named k8s:NAMESPACE:NAME. The Job deletes all others that begin with k8s:.
   #   - name: web
   #     namespace: shop       # defaults to the release's
-  #     prefixes: [shop/]     # [] revokes the access
+  #     prefixes: [shop/]
   #     verbs: [read]         # defaults to read, write, lock and lease
   #     owner: shop           # shares leases and quotas with other accounts
   serviceAccounts: []
@@ -53,6 +53,8 @@ access:
   copyCA: true
   # Releases with the same audience accept each other's tokens.
   audience: mmapd
+  # The tokens' claim `iss`. Defaults to that of the Job's own token.
+  issuer: ""
   # The URL of the signing keys. Defaults to the API server's.
   keysUrl: ""
 
@@ -117,8 +119,8 @@ etcd:
 
 service:
   type: ClusterIP
-  # ClientIP keeps a dashboard on one node. That is the default, except for a new LoadBalancer, because AWS needs None.
-  sessionAffinity: ""
+  # ClientIP keeps a dashboard on one node. For a LoadBalancer, Kubernetes' cloud provider for AWS needs None.
+  sessionAffinity: ClientIP
   annotations: {}
 
 networkPolicy:

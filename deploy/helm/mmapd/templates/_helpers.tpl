@@ -135,7 +135,7 @@ securityContext:
 {{- define "mmapd.clientNamespaces" -}}
 {{- $namespaces := list -}}
 {{- range (.Values.access).serviceAccounts -}}
-  {{- if and .namespace .prefixes }}{{ $namespaces = append $namespaces .namespace }}{{ end -}}
+  {{- with .namespace }}{{ $namespaces = append $namespaces . }}{{ end -}}
 {{- end -}}
 {{- without (uniq $namespaces) .Release.Namespace | toJson -}}
 {{- end }}

@@ -73,7 +73,7 @@ spec:
     - name: {{ $volume }}
       secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
     {{- end }}
-    {{- if (.Values.access).issuer }}
+    {{- if (.Values.access).enabled }}
     # For fetching the API server's signing keys, which every service account may do.
     - name: kubernetes
       projected:
@@ -119,7 +119,7 @@ volumeMounts:
   {{- range $volume, $_ := $.secrets }}
   - {name: {{ $volume }}, mountPath: /etc/mmapd/{{ $volume }}, readOnly: true}
   {{- end }}
-  {{- if (.Values.access).issuer }}
+  {{- if (.Values.access).enabled }}
   - {name: kubernetes, mountPath: /etc/mmapd/kubernetes, readOnly: true}
   {{- end }}
   {{- if (.Values.recovery).file }}

@@ -6,8 +6,8 @@ annotations: {{ merge dict ((.Values.jobs).podAnnotations | default dict) .Value
 {{- end }}
 
 {{/*
-A pod's spec that runs mmapctl as the administrator. Takes the `root` context, `hosts`, `commands`, and optionally
-`env`, a ConfigMap `envFrom`, and `restartPolicy`. The image has no shell, so each command is a container.
+A pod's spec that runs mmapctl as the administrator. Takes the `root` context, `hosts`, `arguments`, and optionally
+`env`, a ConfigMap `envFrom`, the `sources` of a volume at /etc/mmapd/input, and `restartPolicy`.
 */}}
 {{- define "mmapd.mmapctl" -}}
 {{- with .root -}}
@@ -21,45 +21,40 @@ serviceAccountName: {{ quote .Values.serviceAccountName }}
 {{- with (.Values.affinity).nodeAffinity }}
 affinity: {nodeAffinity: {{ toJson . }}}
 {{- end }}
-{{- with initial $.commands }}
-initContainers:
-  {{- range $index, $command := . }}
-  - name: step-{{ add1 $index }}
-    args: {{ toStrings $command | toJson }}
-    {{- include "mmapd.mmapctlContainer" $ | nindent 4 }}
-  {{- end }}
-{{- end }}
 containers:
   - name: mmapctl
-    args: {{ last $.commands | toStrings | toJson }}
-    {{- include "mmapd.mmapctlContainer" $ | nindent 4 }}
+    {{- include "mmapd.container" . | nindent 4 }}
+    command: [/usr/local/bin/mmapctl]
+    args: {{ toStrings $.arguments | toJson }}
+    env:
+      - {name: MMAPD_ENDPOINTS, value: {{ printf "https://%s:3001" (join ":3001,https://" $.hosts) | quote }}}
+      - {name: MMAPD_CACERT, value: /etc/mmapd/tls/ca.crt}
+      {{- /* Before a change to `open`, the cluster still demands the token. */}}
+      - name: MMAPD_TOKEN
+        valueFrom:
+          secretKeyRef: {name: {{ include "mmapd.authSecret" . | quote }}, key: token, optional: {{ eq .Values.etcd.service "open" }}}
+      {{- range $.env }}
+      - {{ toJson . }}
+      {{- end }}
+    {{- with $.envFrom }}
+    envFrom: [{configMapRef: {name: {{ . }}}}]
+    {{- end }}
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+      limits: {memory: 256Mi}
+    volumeMounts:
+      - {name: tls, mountPath: /etc/mmapd/tls, readOnly: true}
+      {{- if $.sources }}
+      - {name: input, mountPath: /etc/mmapd/input, readOnly: true}
+      {{- end }}
 volumes:
   - name: tls
     secret:
       secretName: {{ include "mmapd.tlsSecret" . | quote }}
       items: [{key: ca.crt, path: ca.crt}]
-{{- end -}}
-{{- end }}
-
-{{- define "mmapd.mmapctlContainer" -}}
-{{ include "mmapd.container" .root }}
-command: [/usr/local/bin/mmapctl]
-env:
-  - {name: MMAPD_ENDPOINTS, value: {{ printf "https://%s:3001" (join ":3001,https://" .hosts) | quote }}}
-  - {name: MMAPD_CACERT, value: /etc/mmapd/tls/ca.crt}
-  {{- /* Before a change to `open`, the cluster still demands the token. */}}
-  - name: MMAPD_TOKEN
-    valueFrom:
-      secretKeyRef: {name: {{ include "mmapd.authSecret" .root | quote }}, key: token, optional: {{ eq .root.Values.etcd.service "open" }}}
-  {{- range .env }}
-  - {{ toJson . }}
+  {{- with $.sources }}
+  - name: input
+    projected: {sources: {{ toJson . }}}
   {{- end }}
-{{- with .envFrom }}
-envFrom: [{configMapRef: {name: {{ . }}}}]
-{{- end }}
-resources:
-  requests: {cpu: 10m, memory: 32Mi}
-  limits: {memory: 256Mi}
-volumeMounts:
-  - {name: tls, mountPath: /etc/mmapd/tls, readOnly: true}
+{{- end -}}
 {{- end }}

@@ -33,7 +33,7 @@
 {{- if include "mmapd.hasMonitorToken" . -}}
   {{- $_ := set $own "auth.tokens" "/etc/mmapd/monitor/tokens.toml" -}}
 {{- end -}}
-{{- if (.Values.access).issuer -}}
+{{- if (.Values.access).enabled -}}
   {{- $_ := set $own "auth.kubernetes_url" "https://kubernetes.default.svc" -}}
   {{- $_ := set $own "auth.kubernetes_credentials" "/etc/mmapd/kubernetes" -}}
 {{- end -}}

@@ -1,66 +1,76 @@
 {{- $name := include "mmapd.name" . -}}
 {{- $access := .Values.access | default dict -}}
-{{- $issuer := $access.issuer -}}
-{{- if and $access.serviceAccounts (eq .Values.etcd.service "open") -}}
-  {{- fail "access.serviceAccounts needs authentication; change etcd.service" -}}
-{{- else if and $access.serviceAccounts (not $issuer) -}}
-  {{- fail "access.serviceAccounts needs access.issuer; see `kubectl get --raw /.well-known/openid-configuration`" -}}
+{{- if and $access.serviceAccounts (not $access.enabled) -}}
+  {{- fail "access.serviceAccounts needs access.enabled=true" -}}
+{{- else if and $access.enabled (eq .Values.etcd.service "open") -}}
+  {{- fail "access.enabled needs authentication; change etcd.service" -}}
 {{- end -}}
 
-{{- /* The entries by the name of their binding and role. Those without prefixes are revoked. */ -}}
-{{- $accounts := dict -}}
+{{- $roles := dict -}}
+{{- $bindings := dict -}}
 {{- range $access.serviceAccounts -}}
   {{- $account := printf "%s:%s" (.namespace | default $.Release.Namespace) .name -}}
-  {{- if hasKey $accounts $account -}}
+  {{- $role := printf "k8s:%s" $account -}}
+  {{- if hasKey $roles $role -}}
     {{- fail (printf "access.serviceAccounts lists %s twice; merge the entries" $account) -}}
   {{- end -}}
-  {{- $_ := set $accounts $account . -}}
+  {{- $verbs := .verbs | default (list "read" "write" "lock" "lease") -}}
+  {{- $rights := list -}}
+  {{- if has "observe" $verbs }}{{ $rights = append $rights (dict "verbs" (list "observe")) }}{{ end -}}
+  {{- range $prefix := .prefixes -}}
+    {{- with without $verbs "observe" }}{{ $rights = append $rights (dict "verbs" . "prefix" $prefix) }}{{ end -}}
+  {{- end -}}
+  {{- $_ := set $roles $role (dict "rights" $rights) -}}
+  {{- $claims := dict "/sub" (printf "system:serviceaccount:%s" $account) -}}
+  {{- $_ := set $bindings $role (dict "issuer" "pods" "claims" $claims "roles" (list $role) "owner" (.owner | default $role)) -}}
 {{- end -}}
-{{- /* Also revoke what an earlier Job granted and the list now lacks, or what that Job has not revoked yet. */ -}}
-{{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
-  {{- if eq (dig "metadata" "labels" "mmapd-access" "" .) $name -}}
-    {{- $old := get .metadata.annotations "mmapd-access" | fromJson -}}
-    {{- $isDone := dig "status" "succeeded" 0 . -}}
-    {{- $issuer = $issuer | default $old.issuer -}}
-    {{- range $account, $entry := $old.accounts -}}
-      {{- if and (not (hasKey $accounts $account)) (or $entry.prefixes (not $isDone)) -}}
-        {{- $_ := set $accounts $account dict -}}
-      {{- end -}}
+{{- $document := dict "roles" $roles "bindings" $bindings -}}
+
+{{- $isNeeded := $access.enabled -}}
+{{- $sources := list -}}
+{{- if $access.enabled -}}
+  {{- $issuer := dict "audience" ($access.audience | default "mmapd")
+    "keys_url" ($access.keysUrl | default "https://kubernetes.default.svc/openid/v1/jwks") -}}
+  {{- with $access.issuer -}}
+    {{- $_ := set $issuer "iss" . -}}
+  {{- else -}}
+    {{- /* The issuer differs between clouds. No server accepts this token's audience. */ -}}
+    {{- $_ := set $issuer "iss_from" "token" -}}
+    {{- $sources = list (dict "serviceAccountToken" (dict "path" "token" "audience" "mmapd.invalid")) -}}
+  {{- end -}}
+  {{- $_ := set $document "issuers" (dict "pods" $issuer) -}}
+{{- else -}}
+  {{- /* After `access` is disabled, the empty document revokes everything, until a Job has succeeded in that. */ -}}
+  {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
+    {{- if eq (dig "metadata" "labels" "mmapd-access" "" .) $name -}}
+      {{- $hasGranted := eq (dig "metadata" "annotations" "mmapd-access-enabled" "" .) "true" -}}
+      {{- $isNeeded = or $isNeeded $hasGranted (not (dig "status" "succeeded" 0 .)) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
 
-{{- if $accounts -}}
-{{- $commands := list -}}
-{{- range $account, $entry := $accounts -}}
-  {{- $claim := printf "--claim=/sub=system:serviceaccount:%s" $account -}}
-  {{- $bind := list "auth" "binding" "set" $account "--issuer=pods" $claim -}}
-  {{- $role := list "role" "set" $account -}}
-  {{- if .prefixes -}}
-    {{- range .prefixes }}{{ $role = append $role (printf "--prefix=%s" . | replace "$" "$$") }}{{ end -}}
-    {{- with .verbs }}{{ $role = append $role (printf "--verbs=%s" (join "," .)) }}{{ end -}}
-    {{- with .owner }}{{ $bind = append $bind (printf "--owner=%s" .) }}{{ end -}}
-    {{- $commands = concat $commands (list $role (append $bind (printf "--role=%s" $account))) -}}
-  {{- else -}}
-    {{- /* Revocations come first. `del` fails for an unknown name, so `set` precedes it. */ -}}
-    {{- $commands = concat (list $bind (list "auth" "binding" "del" $account)
-      (append $role "--verbs=lease") (list "role" "del" $account)) $commands -}}
-  {{- end -}}
-{{- end -}}
-{{- $commands = prepend $commands (list "auth" "issuer" "set" "pods" (printf "--iss=%s" $issuer)
-  (printf "--audience=%s" ($access.audience | default "mmapd"))
-  (printf "--keys=%s" ($access.keysUrl | default "https://kubernetes.default.svc/openid/v1/jwks"))) -}}
+{{- if $isNeeded -}}
+{{- /* A kubelet may have cached an earlier version of a ConfigMap, so its name follows its content. */ -}}
+{{- $input := printf "%s-access-%s" $name (toJson $document | sha256sum | trunc 8) -}}
 {{- $metadata := include "mmapd.mmapctlMetadata" . -}}
-{{- $pod := include "mmapd.mmapctl" (dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "commands" $commands
-  "restartPolicy" "OnFailure") -}}
+{{- $pod := dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "restartPolicy" "OnFailure"
+  "arguments" (list "auth" "apply" "/etc/mmapd/input/access.json" "--prune=k8s:")
+  "sources" (append $sources (dict "configMap" (dict "name" $input))) | include "mmapd.mmapctl" -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $input }}
+  {{- include "mmapd.metadata" . | nindent 2 }}
+data:
+  access.json: {{ toJson $document | toJson }}
+---
 # Not a hook, which would make upgrades and rollbacks need a running cluster. Jobs are immutable, so the name changes.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ trunc 47 $name }}-access-{{ print .Release.Revision $metadata $pod | sha256sum | trunc 8 }}
   {{- include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) | nindent 2 }}
-  annotations:
-    mmapd-access: {{ dict "issuer" $issuer "accounts" $accounts | toJson | toJson }}
+  annotations: {mmapd-access-enabled: {{ $access.enabled | default false | quote }}}
 spec:
   # Several hours, for a cluster that is still restoring or upgrading.
   backoffLimit: 50

@@ -25,6 +25,7 @@
 ---
 # A rollback that keeps `replicas` must not need the cluster that it repairs. Helm does not render a rollback's hooks
 # again, so the Job decides when it starts: the running revision's ConfigMap overrides this option with --help.
+# That is the only way to do nothing that the mmapctl of every earlier image understands.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -36,7 +37,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data: {OPTION: --only}
 {{- end }}
-{{- $_ := set $pod "commands" (list (concat (list "member" "admit" "--timeout=1m" $option) $ids)) }}
+{{- $_ := set $pod "arguments" (concat (list "member" "admit" "--timeout=1m" $option) $ids) }}
 ---
 # Removes surplus members before their pods stop, and admits returning ones before their pods start.
 apiVersion: batch/v1

@@ -26,12 +26,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  {{- $affinity := "ClientIP" }}
-  {{- if eq .Values.service.type "LoadBalancer" }}
-    {{- $old := (lookup "v1" "Service" .Release.Namespace (printf "%s-client" $name)).spec | default dict }}
-    {{- $affinity = ternary $old.sessionAffinity "None" (eq ($old.type | default "") "LoadBalancer") }}
-  {{- end }}
-  sessionAffinity: {{ .Values.service.sessionAffinity | default $affinity }}
+  sessionAffinity: {{ .Values.service.sessionAffinity | default "ClientIP" }}
   selector:
     {{- include "mmapd.memberLabels" . | nindent 4 }}
   ports:

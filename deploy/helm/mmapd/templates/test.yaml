@@ -6,4 +6,4 @@ metadata:
   {{- $hook := dict "annotations" (dict "helm.sh/hook" "test") }}
   {{- merge $hook (include "mmapd.mmapctlMetadata" . | fromYaml) | toYaml | nindent 2 }}
 spec:
-  {{- include "mmapd.mmapctl" (dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "commands" (list (list "health" "--timeout=30s"))) | nindent 2 }}
+  {{- include "mmapd.mmapctl" (dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "arguments" (list "health" "--timeout=30s")) | nindent 2 }}
