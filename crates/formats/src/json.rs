@@ -40,6 +40,9 @@ pub(crate) fn read(text: &str) -> Result<Node, Invalid> {
 }
 
 fn syntax_error(text: &str, error: &serde_json::Error) -> Invalid {
+    if text.trim().is_empty() {
+        return Invalid("the file is empty".into());
+    }
     if error.is_eof() {
         return Invalid(format!("the file is truncated: {error}"));
     }

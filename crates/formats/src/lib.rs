@@ -115,6 +115,10 @@ impl Invalid {
         Self(format!("line {line}: {why}"))
     }
 
+    fn set_twice(name: &str, first: usize, second: usize) -> Self {
+        Self(format!("{name:?} is set twice, on line {first} and on line {second}; remove one"))
+    }
+
     fn too_deep(line: usize) -> Self {
         Self::at(line, format!("maps and lists are nested more than {DEPTH_MAX} levels deep"))
     }

@@ -1,10 +1,16 @@
 //! TOML. Numbers and dates are copied from the text, at the positions that the parser reports.
 
+use std::ops::Range;
+
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::tree::{Member, Node};
 use crate::{DEPTH_MAX, Invalid, Lines};
+
+/// A name that no file is expected to have, and its spelling.
+const MARKER: &str = "\0";
+const MARKER_WRITTEN: &str = "\"\\u0000\"";
 
 pub(crate) fn read(text: &str) -> Result<Node, Invalid> {
     let reader = Reader { text, lines: Lines::of(text) };
@@ -22,13 +28,38 @@ impl Reader<'_> {
         let span = error.span().unwrap_or_default();
         let line = self.lines.at(span.start);
         if error.message() == "duplicate key" {
-            let name = self.text.get(span).unwrap_or_default();
-            Invalid::at(line, format!("{name:?} is already set in this table; remove one"))
+            match self.first_definition(span) {
+                Some((name, offset)) => Invalid::set_twice(&name, self.lines.at(offset), line),
+                None => Invalid::at(line, error.message()),
+            }
         } else if error.message().contains("recurs") {
             Invalid::too_deep(line)
         } else {
             Invalid::at(line, error.message())
         }
+    }
+
+    /// The parser reports only the second of two equal names. Parsing again with a marker in its
+    /// place reveals the table that has the first. Returns the name and its first offset.
+    fn first_definition(&self, second: Range<usize>) -> Option<(String, usize)> {
+        let assignment = format!("{} = 0", self.text.get(second.clone())?);
+        let (name, _) = DeTable::parse(&assignment).ok()?.into_inner().into_iter().next()?;
+        let marked =
+            [&self.text[..second.start], MARKER_WRITTEN, &self.text[second.end..]].concat();
+        let document = DeValue::Table(DeTable::parse_recoverable(&marked).0.into_inner());
+        let mut pending = vec![&document];
+        while let Some(value) = pending.pop() {
+            if let DeValue::Array(items) = value {
+                pending.extend(items.iter().map(Spanned::get_ref));
+            } else if let DeValue::Table(table) = value {
+                if table.keys().any(|it| it.get_ref() == MARKER) {
+                    let first = table.keys().find(|it| it.get_ref() == name.get_ref())?;
+                    return Some((name.get_ref().to_string(), first.span().start));
+                }
+                pending.extend(table.values().map(Spanned::get_ref));
+            }
+        }
+        None
     }
 
     fn table(&self, table: &DeTable<'_>, depth: usize) -> Result<Node, Invalid> {

@@ -42,9 +42,7 @@ impl Node {
         let mut lines = HashMap::new();
         for Member { name, line, .. } in &members {
             if let Some(first) = lines.insert(name, line) {
-                return Err(Invalid(format!(
-                    "{name:?} is set twice, on line {first} and on line {line}; remove one"
-                )));
+                return Err(Invalid::set_twice(name, *first, *line));
             }
         }
         Ok(Self::Map(members.into()))

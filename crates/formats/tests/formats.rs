@@ -141,6 +141,7 @@ fn malformed_files_are_rejected_with_the_cause() {
     rejects(Json, "{\"a\": \"secret\",\n}", "trailing comma");
     rejects(Json, "{\n// secret\n\"a\": 1}", "does not allow comments");
     rejects(Json, "{\"a\": {\"b\": 1}", "truncated");
+    rejects(Json, "\n", "is empty");
     rejects(Json, "{\n\"a\": \"\\ud800\"}", "line 2: a \\u escape");
     rejects(Toml, "a = 1\nb = secret\n", "line 2: ");
     for format in [Json, Yaml, Toml, Env, Properties, Csv] {
@@ -160,7 +161,8 @@ fn two_settings_with_one_key_are_both_named() {
     rejects(Env, "\na=1\nexport a=2\n", twice);
     rejects(Properties, "\na=1\n\\u0061=2\n", twice);
     rejects(Csv, "key,value\na,1\na,2\n", twice);
-    rejects(Toml, "\na = 1\na = 2\n", "line 3: \"a\" is already set");
+    rejects(Toml, "[[b]]\na = 1\n'a' = 2\n[c]\na = 3\n", twice);
+    rejects(Toml, "\n[a]\n[a]\n", twice);
 }
 
 #[test]
