@@ -22,7 +22,7 @@ use tracing::Instrument;
 use super::access_log::RequestLog;
 use super::cluster::ClusterHeaders;
 use super::policy::{Audience, Policy};
-use super::problem::{HttpError, ToProblem, name_unreachable, write_problem};
+use super::problem::{Advice, HttpError, ToProblem, name_unreachable, write_problem};
 use super::{activity, authenticate, numbered};
 use crate::connection::{Arrival, CutHead, Endpoint, ResponseFuture, head_bytes};
 use api::answers::Problem;
@@ -329,6 +329,9 @@ impl Exchange {
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());
             name_unreachable(&error, &mut problem, &context.node().status().silent);
+            if let Some(Advice(advice)) = response.extensions().get() {
+                problem.detail += &format!("; {advice}");
+            }
             if status == StatusCode::UNAUTHORIZED && !has_credentials {
                 response.extensions_mut().insert(NoCredentials { has_certificate });
                 if has_certificate {

@@ -19,6 +19,10 @@ impl<E: Into<ApiError>> From<E> for HttpError {
     }
 }
 
+/// An extension of an error response: advice that depends on the route. It is added to the detail.
+#[derive(Clone, Debug)]
+pub struct Advice(pub String);
+
 /// The HTTP form of an [`ApiError`].
 pub trait ToProblem {
     /// The HTTP status and the problem's title.

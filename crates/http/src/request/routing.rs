@@ -14,6 +14,7 @@ use tower::util::{ServiceFn, service_fn};
 
 use super::layer::{RouteLayer, UNMATCHED, unmatched};
 use super::policy::{Audience, Policy};
+use super::problem::Advice;
 use crate::connection::{Endpoint, ResponseFuture};
 use service::{ApiError, RequestContext};
 
@@ -87,6 +88,10 @@ async fn no_route(method: Method, uri: Uri) -> Response {
     unmatched(&method, ApiError::NoRoute(format!("there is no route {}", uri.path())))
 }
 
-async fn no_method(method: Method) -> Response {
-    unmatched(&method, ApiError::MethodNotAllowed)
+async fn no_method(method: Method, uri: Uri) -> Response {
+    let mut response = unmatched(&method, ApiError::MethodNotAllowed);
+    if method == Method::POST && uri.path().starts_with("/v1/keys") {
+        response.extensions_mut().insert(Advice("to write a key, use PUT /v1/keys/KEY".into()));
+    }
+    response
 }

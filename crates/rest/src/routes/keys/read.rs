@@ -13,13 +13,14 @@ use super::envelope::{BYTES, RawValue, content_type, entry_json};
 use super::wait::{self, Wait};
 use super::{KeyInPath, PREFIX};
 use crate::routes::moment::{self, Moment};
+use crate::routes::pages::percent_encode;
 use crate::routes::redirect::leader_redirect;
 use api::answers::Envelope;
 use mmapd_http::request::byte_range;
 use mmapd_http::request::counted_body::counted_response;
 use mmapd_http::request::layer::Waited;
 use mmapd_http::request::parameters::{Reading, parameters, query};
-use mmapd_http::request::problem::{HttpError, etag};
+use mmapd_http::request::problem::{Advice, HttpError, etag};
 use mmapd_http::request::{accept, extract};
 use mmapd_http::response::value;
 use service::admission::{ByteShare, Slice};
@@ -169,7 +170,7 @@ impl KeyLookup {
     ) -> Result<Response, ApiError> {
         self.check_if_match(record.as_ref())?;
         let headers = &self.head.headers;
-        let Some(record) = record else { return wait::missing_key(headers) };
+        let Some(record) = record else { return self.missing() };
         let vary = HeaderValue::from_static("Accept");
         let tag = [(header::ETAG, etag(record.mod_revision)), (header::VARY, vary)];
         let unchanged = match &self.conditions.if_none_match {
@@ -195,6 +196,19 @@ impl KeyLookup {
         for (name, value) in tag {
             response.headers_mut().insert(name, value);
         }
+        Ok(response)
+    }
+
+    /// The 404. Its advice depends only on the name, so it needs no lookup and reveals no keys.
+    fn missing(&self) -> Result<Response, ApiError> {
+        let missing = wait::missing_key(&self.head.headers);
+        if !self.key.ends_with(b"/") {
+            return missing;
+        }
+        let prefix = percent_encode(&self.key);
+        let mut response = missing.map_err(HttpError).into_response();
+        let advice = format!("to list a folder, use GET /v1/keys?prefix={prefix}");
+        response.extensions_mut().insert(Advice(advice));
         Ok(response)
     }
 
