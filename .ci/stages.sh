@@ -216,6 +216,12 @@ need_npm_tools() {
     echo "${NPM_TOOLS[*]}" >"$out/npm/installed"
 }
 
+# Installs Go into $out/go/bin, which the caller adds to PATH, if Go is missing and micromamba is not.
+need_go() {
+    if command -v go >/dev/null || ! command -v micromamba >/dev/null; then return; fi
+    micromamba create -q -y -p "$out/go" --override-channels -c conda-forge go-nocgo
+}
+
 need_binaries() {
     need npm
     cargo build --quiet --profile "$profile" --locked

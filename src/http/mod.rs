@@ -24,7 +24,7 @@ pub(crate) use etcd_api::right_of as etcd_right;
 pub(crate) use mmapd_http::connection::BEYOND_LIMIT;
 pub use mmapd_http::connection::Listeners;
 pub use probes::Probes;
-pub use rest::{client_openapi, openapi};
+pub use rest::{app_openapi, client_openapi, openapi};
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.

@@ -113,6 +113,7 @@ mod tests {
             "/v1/cluster/enroll",
             "/v1/cluster/enroll/check",
             "/v1/cluster/succession",
+            "/v1/openapi-app.json",
             "/v1/openapi.json",
         ];
         assert_eq!(paths(&Policy::is_public), public);

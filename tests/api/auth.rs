@@ -180,7 +180,14 @@ fn whoever_is_not_known_learns_nothing() {
         assert_eq!(ask(&server, "wrong", "GET", probe, "").status(), 200);
     }
     // What is the same on every mmapd, so that a browser can ask for a token.
-    for page in ["/ui", "/ui/icon.svg", "/docs/", "/openapi.json", "/v1/openapi.json"] {
+    for page in [
+        "/ui",
+        "/ui/icon.svg",
+        "/docs/",
+        "/openapi.json",
+        "/v1/openapi.json",
+        "/v1/openapi-app.json",
+    ] {
         assert_eq!(ask(&server, "", "GET", page, "").status(), 200, "{page}");
     }
     assert_eq!(ask(&server, "", "GET", "/metrics", "").status(), 401);

@@ -32,16 +32,68 @@ fn operations(description: &Json) -> Vec<(String, String, Json)> {
     all
 }
 
+fn app_description() -> Json {
+    serde_json::from_str(&mmapd::http::app_openapi()).expect("JSON")
+}
+
 #[test]
-fn the_committed_file_equals_the_code() {
-    let name = "openapi/mmapd.json";
-    let now = mmapd::http::openapi().to_pretty_json().expect("plain data") + "\n";
-    let path = file(name);
-    if std::env::var_os("UPDATE_OPENAPI").is_some() {
-        std::fs::write(&path, &now).expect("it can be written");
+fn the_committed_files_equal_the_code() {
+    let all = mmapd::http::openapi().to_pretty_json().expect("plain data");
+    let for_apps = mmapd::http::app_openapi();
+    for (name, text) in [("openapi/mmapd.json", all), ("openapi/mmapd-app.json", for_apps)] {
+        let now = text + "\n";
+        let path = file(name);
+        if std::env::var_os("UPDATE_OPENAPI").is_some() {
+            std::fs::write(&path, &now).expect("it can be written");
+        }
+        let committed = std::fs::read_to_string(&path).unwrap_or_default();
+        assert!(committed == now, "{name} is not what the code says; run with UPDATE_OPENAPI=1");
     }
-    let committed = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(committed == now, "{name} is not what the code says; run with UPDATE_OPENAPI=1");
+}
+
+#[test]
+fn app_operations_have_one_media_type_per_response_and_share_their_errors() {
+    let all = description();
+    let operations = operations(&app_description());
+    assert!((15..=20).contains(&operations.len()), "{} operations", operations.len());
+    for (path, method, operation) in operations {
+        assert_eq!(operation["operationId"], all["paths"][&path][&method]["operationId"]);
+        let tag = operation["tags"][0].as_str().expect("a tag");
+        assert!(["keys", "transactions", "leases", "locks"].contains(&tag), "{method} {path}");
+        let mut responses = operation["responses"].as_object().expect("responses").clone();
+        let error = responses.remove("default").expect("the shared error");
+        assert_eq!(error["$ref"], "#/components/responses/Error");
+        for (status, response) in responses {
+            assert!(status.as_str() <= "304", "{method} {path}: {status}");
+            let media_types = response["content"].as_object().map_or(0, serde_json::Map::len);
+            assert!(media_types <= 1, "{method} {path}: {status}");
+        }
+    }
+}
+
+#[test]
+fn app_schemas_are_all_used_and_have_no_unions() {
+    let document = app_description();
+    let text = document.to_string();
+    let references = text.split("#/components/schemas/").skip(1);
+    let used: BTreeSet<&str> = references.filter_map(|rest| rest.split('"').next()).collect();
+    let schemas = document["components"]["schemas"].as_object().expect("schemas");
+    for name in &used {
+        assert!(schemas.contains_key(*name), "{name} is missing");
+    }
+    let is_null = |it: &Json| it == "null" || it["type"] == "null";
+    for (name, schema) in schemas {
+        // The description of a watch names its messages.
+        assert!(used.contains(&**name) || text.contains(&format!("`{name}`")), "{name} is unused");
+        let properties = schema["properties"].as_object().into_iter().flat_map(|it| it.values());
+        for part in properties.chain([schema]) {
+            for alternatives in ["oneOf", "anyOf", "type"].iter().flat_map(|it| part[it].as_array())
+            {
+                let count = alternatives.iter().filter(|it| !is_null(it)).count();
+                assert_eq!(count, 1, "{name}: {part}");
+            }
+        }
+    }
 }
 
 /// Whoever makes a client of `/v1/openapi.json` gets everything but what only nodes and old clients use.
@@ -84,6 +136,7 @@ fn every_operation_is_routed() {
     assert_eq!(server.json("/openapi.json"), description());
     let for_clients = serde_json::to_value(mmapd::http::client_openapi()).expect("plain data");
     assert_eq!(server.json("/v1/openapi.json"), for_clients);
+    assert_eq!(server.json("/v1/openapi-app.json"), app_description());
 }
 
 /// What Swagger UI sends when nobody fills anything in does what the operation is for.

@@ -1,5 +1,5 @@
-// Opens /docs in headless Chromium, reads the status and writes a value as a person would, and fails
-// if any request would leave this machine.
+// Opens /docs in headless Chromium, writes a value, selects the whole API and reads the status as a person would,
+// and fails if any request would leave this machine.
 //
 //   NODE_PATH=.../node_modules node tests/openapi/docs.mjs http://127.0.0.1:3001 docs.png profile-folder
 import { createRequire } from "node:module";
@@ -21,6 +21,9 @@ const context = await chromium.launchPersistentContext(profile, {
     "--disable-sync",
   ],
 });
+
+// Two screens of 1080 px.
+const MAX_HEIGHT = 2160;
 
 const problems = [];
 try {
@@ -50,6 +53,8 @@ try {
   async function execute(method, path, fill = () => {}) {
     const block = page.locator(`.opblock-${method}:has(.opblock-summary-path[data-path="${path}"])`).first();
     await block.locator(".opblock-summary-control").click();
+    await block.locator(".responses-table .response").last().waitFor();
+    const { height } = await block.boundingBox();
     await block.locator(".try-out__btn").click();
     await fill(block);
     await block.locator("button.execute").click();
@@ -57,12 +62,19 @@ try {
     const status = (await live.locator(".response-col_status").first().innerText()).trim();
     const body = await live.locator(".response-col_description").first().innerText();
     if (!/^20[01]/.test(status)) problems.push(`${method} ${path} answered ${status}`);
-    return { block, status, body };
+    return { block, status, body, height: Math.round(height) };
   }
 
-  await execute("put", "/v1/keys/{key}", (block) => block.locator("textarea").fill('{"typed": "here"}'));
+  const put = await execute("put", "/v1/keys/{key}", (block) => block.locator("textarea").fill("typed here"));
   const written = await (await fetch(`${base}/v1/keys/color`)).text();
-  if (written !== '{"typed": "here"}') problems.push(`what was typed became ${written}`);
+  if (written !== "typed here") problems.push(`what was typed became ${written}`);
+  const read = await execute("get", "/v1/keys/{key}");
+  if (!read.body.includes(written)) problems.push(`the value is shown as ${read.body.slice(0, 400)}`);
+  console.log(`${await page.locator(".opblock").count()} operations for applications; an opened PUT is ${put.height} px high`);
+  if (put.height > MAX_HEIGHT) problems.push(`an opened PUT is higher than ${MAX_HEIGHT} px`);
+
+  await page.locator(".topbar select").selectOption("/openapi.json");
+  await page.locator('.opblock-summary-path[data-path="/v1/raft/vote"]').waitFor();
   const { block, status, body } = await execute("get", "/v1/status");
   if (!body.includes("applied_index")) problems.push(`an odd body: ${body.slice(0, 400)}`);
   await block.scrollIntoViewIfNeeded();

@@ -4,7 +4,7 @@
 //! The router of `utoipa-swagger-ui` is not used. It would compile a second writer of the whole
 //! description, for routes that this service has already.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
@@ -18,20 +18,18 @@ use mmapd_http::request::policy::{Audience, Policy};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::routing::{BoxHandler, method_route};
 use service::RequestContext;
-use utoipa_swagger_ui::{Config, Url};
+use utoipa_swagger_ui::Config;
 
 const FOLDER: &str = "/docs/";
 /// The pages may load their own files, and inline images and styles.
 const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
     style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
 
-static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
-    let descriptions = [
-        Url::with_primary("API", "/v1/openapi.json", true),
-        Url::new("API with legacy and internal routes", "/openapi.json"),
-    ];
-    Arc::new(Config::new(descriptions).validator_url("none"))
-});
+/// The files that replace bundled ones, with their types. `Config` cannot hold a plugin or styles.
+const OWN_FILES: [(&str, &str, &str); 2] = [
+    ("swagger-initializer.js", "text/javascript", include_str!("docs/swagger-initializer.js")),
+    ("index.css", "text/css", include_str!("docs/index.css")),
+];
 
 pub fn router(context: &RequestContext) -> Router {
     let layer = RouteLayer::unmeasured(context, "/docs", Policy::of(Audience::Everyone));
@@ -45,7 +43,11 @@ fn file(uri: &Uri) -> Result<Response, HttpError> {
         return Ok(Redirect::to(FOLDER).into_response());
     };
     let name = percent_decode(name, false)?;
-    let found = utoipa_swagger_ui::serve(&String::from_utf8_lossy(&name), Arc::clone(&CONFIG));
+    let name = String::from_utf8_lossy(&name);
+    if let Some((_, kind, text)) = OWN_FILES.into_iter().find(|(own, ..)| *own == name) {
+        return Ok(([(header::CONTENT_TYPE, kind)], text).into_response());
+    }
+    let found = utoipa_swagger_ui::serve(&name, Arc::new(Config::default()));
     let Some(file) = found.expect("the settings of the page are plain data") else {
         return Ok(StatusCode::NOT_FOUND.into_response());
     };

@@ -4,6 +4,7 @@
 //! declared once, for the router and for the document, so the two cannot differ. This crate does
 //! not depend on etcd's API.
 
+mod app_openapi;
 pub mod declared;
 pub mod docs;
 mod openapi;
@@ -11,4 +12,5 @@ pub mod routes;
 mod shared_answers;
 pub mod ui;
 
+pub use app_openapi::app_openapi;
 pub use openapi::{client_openapi, openapi};

@@ -11,6 +11,7 @@ use utoipa::openapi::{OpenApi, RefOr, Required};
 
 use utoipa::OpenApi as _;
 
+use super::app_openapi::app_openapi;
 use super::routes::{self, keys};
 use super::shared_answers;
 use api::answers;
@@ -70,13 +71,13 @@ const NOT_FOR_CLIENTS: [&str; 2] = ["legacy", "raft (internal)"];
 /// The OpenAPI document with all routes, equal to the committed `openapi/mmapd.json`.
 #[must_use]
 pub fn openapi() -> OpenApi {
-    describe(|_| true)
+    with_seconds(describe(|_| true))
 }
 
 /// The OpenAPI document without old routes and those between nodes.
 #[must_use]
 pub fn client_openapi() -> OpenApi {
-    let mut document = describe(|tag| !NOT_FOR_CLIENTS.contains(&tag));
+    let mut document = with_seconds(describe(|tag| !NOT_FOR_CLIENTS.contains(&tag)));
     let tags = document.tags.iter_mut();
     tags.for_each(|tags| tags.retain(|tag| !NOT_FOR_CLIENTS.contains(&&*tag.name)));
     document
@@ -86,13 +87,15 @@ pub fn client_openapi() -> OpenApi {
 pub(super) static ALL_ROUTES: LazyLock<Bytes> = LazyLock::new(|| served(&openapi()));
 /// The document as `/v1/openapi.json` serves it.
 pub(super) static CLIENT_ROUTES: LazyLock<Bytes> = LazyLock::new(|| served(&client_openapi()));
+/// The document as `/v1/openapi-app.json` serves it.
+pub(super) static APP_ROUTES: LazyLock<Bytes> = LazyLock::new(|| app_openapi().into());
 
 fn served(document: &OpenApi) -> Bytes {
     document.to_pretty_json().expect("the description is plain data").into()
 }
 
 /// The document with the routes whose tags are wanted.
-fn describe(wanted: impl Fn(&str) -> bool) -> OpenApi {
+pub(super) fn describe(wanted: impl Fn(&str) -> bool) -> OpenApi {
     let mut document = Description::openapi();
     let declared = routes::all().filter(|declared| declared.tags().any(&wanted));
     declared.for_each(|declared| declared.describe(&mut document));
@@ -109,14 +112,6 @@ fn complete(mut document: OpenApi) -> OpenApi {
         .build();
     let components = document.components.get_or_insert_default();
     components.add_security_scheme(BEARER, SecurityScheme::Http(bearer));
-    for (body, field) in SECONDS {
-        let schema = components.schemas.get_mut(body);
-        if let Some(RefOr::T(Schema::Object(body))) = schema
-            && let Some(RefOr::T(Schema::Object(field))) = body.properties.get_mut(field)
-        {
-            or_number(field);
-        }
-    }
     if let Some(RefOr::T(Schema::Object(body))) = components.schemas.get_mut("LogRequest")
         && let Some(RefOr::T(Schema::Object(field))) = body.properties.get_mut("for")
     {
@@ -143,6 +138,20 @@ fn complete(mut document: OpenApi) -> OpenApi {
                     name_in_path(declared.path(), one);
                 }
             }
+        }
+    }
+    document
+}
+
+/// Documents that durations in bodies may be numbers.
+fn with_seconds(mut document: OpenApi) -> OpenApi {
+    let components = document.components.get_or_insert_default();
+    for (body, field) in SECONDS {
+        let schema = components.schemas.get_mut(body);
+        if let Some(RefOr::T(Schema::Object(body))) = schema
+            && let Some(RefOr::T(Schema::Object(field))) = body.properties.get_mut(field)
+        {
+            or_number(field);
         }
     }
     document

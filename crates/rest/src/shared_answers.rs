@@ -40,19 +40,23 @@ const NEVER: [(&str, &[&str]); 5] = [
 /// The operations that a storage quota can reject as a whole.
 const WRITE_KEYS: [&str; 3] = ["putKey", "transact", "legacySet"];
 
-/// The methods of a path with their operations.
-pub(super) fn operations(
-    item: &mut PathItem,
-) -> impl Iterator<Item = (&'static str, &mut Operation)> {
-    let all = [
+/// All methods, each with its operation if the path has one.
+pub(super) fn slots(item: &mut PathItem) -> [(&'static str, &mut Option<Operation>); 6] {
+    [
         ("get", &mut item.get),
         ("head", &mut item.head),
         ("put", &mut item.put),
         ("post", &mut item.post),
         ("delete", &mut item.delete),
         ("patch", &mut item.patch),
-    ];
-    all.into_iter().filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
+    ]
+}
+
+/// The methods of a path with their operations.
+pub(super) fn operations(
+    item: &mut PathItem,
+) -> impl Iterator<Item = (&'static str, &mut Operation)> {
+    slots(item).into_iter().filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
 }
 
 fn is_read(method: &str) -> bool {

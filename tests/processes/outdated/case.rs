@@ -24,10 +24,11 @@ const FIRST_LEASE: usize = 1_000_000;
 const NO_MEMBER: usize = 99;
 
 /// Static content and the status of the node itself, which need no state.
-const STATELESS: [&str; 14] = [
+const STATELESS: [&str; 15] = [
     "/ui",
     "/ui/{file}",
     "/openapi.json",
+    "/v1/openapi-app.json",
     "/v1/openapi.json",
     "/",
     "/status",

@@ -7,7 +7,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
 
 use crate::declared::{Declared, routes};
-use crate::openapi::{ALL_ROUTES, CLIENT_ROUTES};
+use crate::openapi::{ALL_ROUTES, APP_ROUTES, CLIENT_ROUTES};
 use api::answers::Links;
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::accept;
@@ -30,6 +30,7 @@ pub(crate) fn probes() -> Vec<Declared> {
 pub fn routes() -> Vec<Declared> {
     vec![
         Declared::other(routes!(root)).serving(Audience::Observers),
+        Declared::other(routes!(app_description)).serving(Audience::Everyone),
         Declared::other(routes!(client_description)).serving(Audience::Everyone),
         Declared::other(routes!(description)).serving(Audience::Everyone),
     ]
@@ -183,6 +184,20 @@ pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Re
         keys: "/v1/keys".to_owned(),
     };
     Ok((vary, Json(links)).into_response())
+}
+
+/// Get the OpenAPI document for applications
+#[utoipa::path(
+    get, path = "/v1/openapi-app.json", operation_id = "appOpenapi", tag = "operations",
+    responses(
+        (status = 200, body = Object, content_type = "application/json", description = "OpenAPI 3.1"),
+    ),
+)]
+pub(crate) async fn app_description(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    described(&context, &request, &APP_ROUTES)
 }
 
 /// Get the OpenAPI document
