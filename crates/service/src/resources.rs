@@ -1,6 +1,6 @@
 //! The live objects that startup builds from the settings. [`Config`] itself is plain data.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
@@ -9,6 +9,7 @@ use crate::admission::Memory;
 use crate::monitor::Monitor;
 use credentials::Credentials;
 use credentials::auth::AdminSecrets;
+use credentials::pki::host_of;
 use settings::Config;
 use settings::cluster::Origins;
 use telemetry::logs::{Audit, Switch};
@@ -64,10 +65,7 @@ impl Resources {
 
 /// Whether an orchestrator may have given the node's host name a new address.
 fn may_have_moved(config: &Config) -> bool {
-    let host =
-        config.node.advertise.split_once("://").and_then(|(_, it)| it.split([':', '/']).next());
-    let is_name = host.is_some_and(|it| !it.starts_with('[') && it.parse::<Ipv4Addr>().is_err());
-    config.cluster.automatic && is_name
+    config.cluster.automatic && host_of(&config.node.advertise).parse::<IpAddr>().is_err()
 }
 
 /// A reason why the node is not ready, which a background task maintains.

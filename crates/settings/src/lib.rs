@@ -940,8 +940,8 @@ pub enum Format {
     Json,
 }
 
-/// The lowest value of [`Config::dirty_bytes`].
-pub const DIRTY_MIN: u64 = 24 << 20;
+/// Bytes of modified pages after which a checkpoint is due.
+pub const CHECKPOINT_DIRTY_BYTES: u64 = 24 << 20;
 
 impl Config {
     /// The part of `limits.memory` that is known to exist. The node sizes its own use by it.
@@ -953,8 +953,8 @@ impl Config {
     /// Bytes of modified pages after which scattered writes make a checkpoint due. With more, each
     /// page is written less often.
     #[must_use]
-    pub fn dirty_bytes(&self) -> u64 {
-        (self.available_memory() / 24).clamp(DIRTY_MIN, 4 * DIRTY_MIN)
+    pub fn checkpoint_ample_bytes(&self) -> u64 {
+        (self.available_memory() / 24).clamp(CHECKPOINT_DIRTY_BYTES, 4 * CHECKPOINT_DIRTY_BYTES)
     }
 
     /// The initial members of the cluster by id. Without `cluster.peers`, that is this node.

@@ -10,10 +10,10 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 /// DNS names and IP addresses, each in its canonical spelling.
 pub type Hosts = BTreeSet<String>;
 
-/// The host of `https://host:port`, without the brackets of an IPv6 address.
+/// The host of `scheme://host:port`, without the brackets of an IPv6 address.
 #[must_use]
 pub fn host_of(url: &str) -> &str {
-    let authority = url.trim_start_matches("https://");
+    let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
     authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']'])
 }
 

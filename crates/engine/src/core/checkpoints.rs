@@ -48,6 +48,12 @@ pub(super) struct Thirds {
 /// may have to grow the file, before it writes its first page.
 pub(super) const AHEAD: Thirds = Thirds { changed: 5, pinned: 10 };
 
+/// The most bytes of modified pages while a deferred checkpoint is written.
+#[must_use]
+pub fn peak_dirty_bytes(ample_bytes: u64) -> u64 {
+    HOT_TIMES * ample_bytes / 3 * AHEAD.changed
+}
+
 /// At this limit, the checkpoint is late and is no longer throttled.
 pub(super) const LATE: Thirds = Thirds { changed: 4, pinned: 8 };
 

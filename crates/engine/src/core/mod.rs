@@ -65,6 +65,7 @@ use bytes::Bytes;
 
 use super::backlog::Backlog;
 pub use apply::StepTimer;
+pub use checkpoints::peak_dirty_bytes;
 use checkpoints::{CheckpointScheduler, Triggers};
 use clock::ReplicatedClock;
 use learners::Learners;

@@ -36,7 +36,7 @@ pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
     OpenOptions, Outgoing, Parts, RENEWALS_MAX, RenewalBatch, Replaced, SnapshotTransfer,
-    Unavailable, WriteError, node_ids, open,
+    Unavailable, WriteError, node_ids, open, peak_dirty_bytes,
 };
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
@@ -235,8 +235,8 @@ impl Node {
             trace: None,
         };
         let stopping = handle.shared.stopping.subscribe();
-        let (status, dirty_bytes) = (handle.shared.status.clone(), config.dirty_bytes());
-        let checkpoint_bytes = move || status.borrow().db_live_bytes.min(dirty_bytes);
+        let (status, ample_bytes) = (handle.shared.status.clone(), config.checkpoint_ample_bytes());
+        let checkpoint_bytes = move || status.borrow().db_live_bytes.min(ample_bytes);
         let throttle = Arc::clone(&scrubber.throttle);
         tasks::spawn_on(&runtime, throttle.keep_reserve(checkpoint_bytes, stopping));
         tasks::spawn_on(&runtime, handle.clone().salvage_when_needed(db_options(config)));

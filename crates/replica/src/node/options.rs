@@ -15,7 +15,7 @@ use super::random::{draw_cluster, random_u64};
 use super::runtime::settings_mirror::history_limits;
 use engine::data_dir::{ClusterSettings, DataDir, Joined};
 use engine::{CoreOptions, OpenOptions, node_ids};
-use settings::{Config, DIRTY_MIN, Storage};
+use settings::{CHECKPOINT_DIRTY_BYTES, Config, Storage};
 
 /// How long the log retains entries for an unresponsive snapshot receiver.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -138,8 +138,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         batch_bytes: usize::try_from(config.raft.max_batch).unwrap_or(usize::MAX),
         inflight_bytes: usize::try_from(config.raft.max_inflight_bytes).unwrap_or(usize::MAX),
         checkpoint_log_bytes: config.storage.checkpoint_log,
-        checkpoint_dirty_bytes: DIRTY_MIN,
-        checkpoint_ample_bytes: config.dirty_bytes(),
+        checkpoint_dirty_bytes: CHECKPOINT_DIRTY_BYTES,
+        checkpoint_ample_bytes: config.checkpoint_ample_bytes(),
         checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
         active_ticks: 4 * config.raft.election_ticks(),
         snapshot_ticks: u32::try_from(SNAPSHOT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),

@@ -19,14 +19,13 @@ use super::pool::{Exhausted, Permit, Pool, counter};
 use super::tenant::TenantId;
 use super::waiters::Waiters;
 use crate::error::ApiError;
+use replica::node::peak_dirty_bytes;
 use settings::Config;
 
 /// What the process and its traffic with other nodes need.
 const PROCESS: u64 = 150 << 20;
 /// The modified pages of a large store.
 const PAGES_MIN: u64 = 200 << 20;
-/// The most modified pages while a deferred checkpoint is written, in [`Config::dirty_bytes`].
-const PAGES_TIMES: u64 = 5;
 /// The copies of a request body: as received, as a command, and as a log entry.
 pub(super) const BODY_COPIES: u64 = 3;
 /// The copies of an etcd response: as read, and as encoded.
@@ -81,7 +80,7 @@ pub struct Memory {
 
 /// What the node reserves for itself, if that is at most half of the limit.
 fn own_bytes(config: &Config) -> u64 {
-    let pages = PAGES_MIN.max(PAGES_TIMES * config.dirty_bytes());
+    let pages = PAGES_MIN.max(peak_dirty_bytes(config.checkpoint_ample_bytes()));
     (PROCESS + pages).saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
 }
 

@@ -674,6 +674,12 @@ impl Db {
         self.map.len()
     }
 
+    /// See [`PageMap::first_reads`].
+    #[must_use]
+    pub fn first_reads(&self) -> usize {
+        self.map.first_reads()
+    }
+
     /// Free bytes on the database's file system, if known.
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {

@@ -22,12 +22,6 @@ pub struct Preload {
 }
 
 impl Db {
-    /// See [`PageMap::first_reads`].
-    #[must_use]
-    pub fn first_reads(&self) -> usize {
-        self.map.first_reads()
-    }
-
     /// The job that preloads the current file.
     #[must_use]
     pub fn preload(&self) -> Preload {

@@ -139,9 +139,9 @@ impl<T: Runnable> Inbox<T> {
         })
     }
 
-    /// Like [`Inbox::try_send`], for tasks that many requests submit at the same time. It yields to
-    /// the runtime first, so that one step handles the tasks of all requests that are ready. The
-    /// yield costs some thousand instructions. A step, a sync or a round of heartbeats costs more.
+    /// Like [`Inbox::try_send`], for writes. It yields to the runtime first, so that one step
+    /// handles the commands of all requests that are ready. The yield costs some thousand
+    /// instructions, which is less than a step or a sync.
     ///
     /// A request that is dropped while it yields runs no step. No client waits for its task then,
     /// and the next step finds it, after a tick at the latest.
