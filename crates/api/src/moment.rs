@@ -175,6 +175,12 @@ pub fn utc(ms: u64) -> String {
     date(ms).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
+/// Like [`utc`] for a stored time, which is 0 if unknown and may come from a wrong clock.
+#[must_use]
+pub fn format_time(ms: u64) -> Option<String> {
+    (1..=LATEST_MS).contains(&ms).then(|| utc(ms))
+}
+
 /// Formats a time in the local zone, with its offset.
 #[must_use]
 pub fn local(ms: u64) -> String {

@@ -35,6 +35,12 @@ pub struct AttributedDifference {
     pub by: Option<String>,
 }
 
+impl From<Difference> for AttributedDifference {
+    fn from(difference: Difference) -> Self {
+        Self { difference, reason: None, by: None }
+    }
+}
+
 /// Reads differences in key order, a page at a time.
 #[derive(Debug)]
 pub struct Diff {

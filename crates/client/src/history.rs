@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use reqwest::Method;
+use serde::Deserialize;
 
 use super::call::{Call, Kind};
 use super::error::Error;
@@ -56,7 +57,7 @@ impl Change {
 }
 
 /// One page of the history of a key, newest change first.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The changes.
     pub changes: Vec<Change>,
@@ -69,7 +70,7 @@ pub struct History {
 }
 
 /// A page of history with the times and callers of its changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DatedHistory {
     /// The page.
@@ -80,6 +81,21 @@ pub struct DatedHistory {
     /// The name of the caller who requested each change. `None` for anonymous callers, for an expiry
     /// or the end of a lease, and for changes before feature version 7.
     pub by: Vec<Option<String>>,
+    /// The time of the oldest retained change of any key. `None` if the history was never trimmed,
+    /// that time is unknown, or the node is older than version 0.5.0.
+    pub complete_since: Option<String>,
+}
+
+/// A page of revisions with the time since which the history is complete.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct DatedRevisions {
+    /// The page.
+    #[serde(flatten)]
+    pub page: RevisionPage,
+    /// The time of the oldest retained change of any key. `None` if the history was never trimmed,
+    /// that time is unknown, or the node is older than version 0.5.0.
+    pub complete_since: Option<String>,
 }
 
 /// A request for the history of a key. `.await` sends it.
@@ -162,7 +178,7 @@ impl Past {
             next_before: past.next_before,
             oldest_revision: past.oldest_revision,
         };
-        Ok(DatedHistory { history, times, by })
+        Ok(DatedHistory { history, times, by, complete_since: past.complete_since })
     }
 }
 
@@ -197,6 +213,16 @@ impl Revisions {
             self.call.number("before", revision).origin(Use::Position, self.client.cluster_id());
         self
     }
+
+    /// Sends the request, and also returns since when the history is complete.
+    pub async fn dated(self) -> Result<DatedRevisions, Error> {
+        let mut dated: DatedRevisions = self.client.json(self.call).await?;
+        for item in &mut dated.page.items {
+            self.client.scope.strip_fields(&mut item.key, &mut item.key_b64);
+            self.client.scope.strip_fields(&mut item.last_key, &mut item.last_key_b64);
+        }
+        Ok(dated)
+    }
 }
 
 impl IntoFuture for Revisions {
@@ -204,13 +230,6 @@ impl IntoFuture for Revisions {
     type IntoFuture = Answer<RevisionPage>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let mut page: RevisionPage = self.client.json(self.call).await?;
-            for item in &mut page.items {
-                self.client.scope.strip_fields(&mut item.key, &mut item.key_b64);
-                self.client.scope.strip_fields(&mut item.last_key, &mut item.last_key_b64);
-            }
-            Ok(page)
-        })
+        Box::pin(async move { Ok(self.dated().await?.page) })
     }
 }

@@ -102,7 +102,7 @@ pub use diff::{AttributedDifference, Diff, Difference};
 pub use enrollment::{ClusterCa, Enrolled, Enrollment, JoinTokenBody};
 pub use error::{Error, Outcome, Problem};
 pub use guard::LockGuard;
-pub use history::{Change, DatedHistory, History, Past, Revisions};
+pub use history::{Change, DatedHistory, DatedRevisions, History, Past, Revisions};
 pub use keys::{Delete, Get, Meta, Put, Raw, Touch, Value};
 pub use leases::{Lease, LeaseInfo, Leases};
 pub use locks::{Lock, LockInfo, LockOptions, Locks, Waiter};

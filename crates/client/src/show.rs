@@ -101,23 +101,30 @@ impl Serialize for Event {
 }
 
 impl History {
-    fn show<S: Serializer>(&self, changes: impl Serialize, out: S) -> Result<S::Ok, S::Error> {
+    fn show<S: Serializer>(
+        &self,
+        changes: impl Serialize,
+        complete_since: Option<&str>,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Json<C> {
+        struct Json<'a, C> {
             revision: u64,
             oldest_revision: u64,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            complete_since: Option<&'a str>,
             #[serde(skip_serializing_if = "Option::is_none")]
             next_before: Option<u64>,
             changes: C,
         }
         let Self { changes: _, revision, next_before, oldest_revision } = *self;
-        Json { revision, oldest_revision, next_before, changes }.serialize(out)
+        Json { revision, oldest_revision, complete_since, next_before, changes }.serialize(out)
     }
 }
 
 impl Serialize for History {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        self.show(&self.changes, out)
+        self.show(&self.changes, None, out)
     }
 }
 
@@ -130,7 +137,7 @@ impl Serialize for DatedHistory {
             object
         };
         let changes = self.history.changes.iter().zip(&self.times).zip(&self.by).map(dated);
-        self.history.show(changes.collect::<Vec<_>>(), out)
+        self.history.show(changes.collect::<Vec<_>>(), self.complete_since.as_deref(), out)
     }
 }
 

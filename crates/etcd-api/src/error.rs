@@ -129,7 +129,7 @@ impl Status {
             | E::HeadTooLarge { .. }
             | E::TooManyHeaders { .. }
             | E::TooLarge { .. } => TOO_LARGE,
-            E::Compacted { .. } => COMPACTED,
+            E::Compacted(_) => COMPACTED,
             E::Overloaded | E::TooManyWatches | E::TooManyBytes { .. } => TOO_MANY_REQUESTS,
             E::NoLeader(_) | E::NoCluster(_) => NO_LEADER,
             E::Draining(_) => STOPPED,
@@ -137,7 +137,7 @@ impl Status {
             E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
             E::OverQuota(_) => own(Code::ResourceExhausted),
             E::Damaged(_) => CORRUPT,
-            E::NotFound(_) | E::NoRoute(_) => own(Code::NotFound),
+            E::NotFound(_) | E::NoHistory(_) | E::NoRoute(_) => own(Code::NotFound),
             E::Conflict(_) | E::StillQueued | E::Unprocessable(_) | E::Beyond { .. } => {
                 own(Code::FailedPrecondition)
             }

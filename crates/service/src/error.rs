@@ -2,11 +2,12 @@
 //! and `error.rs` in `crates/etcd-api` to etcd's status. Neither has a wildcard arm, so a new error does not
 //! compile until both APIs handle it.
 
+use super::history_start::HistoryStart;
 use super::quota_error::Exceeded;
 use api::answers::Outcome;
 use credentials::auth::jwt::JwtError;
 use replica::node::{PeerError, ReadError, Unavailable, WriteError};
-use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
+use state::{Applied, DELETE_MAX, Stopped, WHOLE_MAX};
 use store::StoreError;
 
 /// Every reason to reject a request.
@@ -85,10 +86,9 @@ pub enum ApiError {
         actual: u64,
     },
     /// The request asks for a revision that is compacted.
-    Compacted {
-        /// The oldest revision that is still known.
-        oldest: u64,
-    },
+    Compacted(HistoryStart),
+    /// The key does not exist, and the history has no change of it.
+    NoHistory(HistoryStart),
     /// The value is too short for the requested range.
     NotSatisfiable {
         size: u64,
@@ -157,7 +157,11 @@ impl ApiError {
             Self::BadRequest(_) => "bad-request",
             Self::Unauthenticated | Self::InvalidJwt(_) => "unauthenticated",
             Self::Forbidden(_) | Self::FromPage(_) => "forbidden",
-            Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => "not-found",
+            Self::NotFound(_)
+            | Self::NoRoute(_)
+            | Self::NoKey
+            | Self::NoHistory(_)
+            | Self::NoLease(_) => "not-found",
             Self::MethodNotAllowed => "method-not-allowed",
             Self::TooSlow => "request-timeout",
             Self::PreconditionFailed { .. } | Self::Fenced(_) => "precondition-failed",
@@ -170,7 +174,7 @@ impl ApiError {
             Self::UnsupportedType { .. } | Self::Encoded => "unsupported-media-type",
             Self::Misdirected(_) => "misdirected",
             Self::Unprocessable(_) | Self::Beyond { .. } => "unprocessable",
-            Self::Compacted { .. } => "compacted",
+            Self::Compacted(_) => "compacted",
             Self::NotSatisfiable { .. } => "range-not-satisfiable",
             Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => "overloaded",
             Self::OutOfTime | Self::Postponed => "out-of-time",
@@ -258,9 +262,13 @@ impl ApiError {
             Self::Beyond { what, limit, actual } => {
                 format!("{what}: the limit is {limit}, got {actual}")
             }
-            Self::Compacted { oldest } => {
-                format!("the oldest available revision is {oldest}")
+            Self::Compacted(start) => start.to_string(),
+            Self::NoHistory(HistoryStart { revision: 0, .. }) => {
+                "the key does not exist and has no history".into()
             }
+            Self::NoHistory(start) => format!(
+                "the key does not exist, and any changes of it are older than the history: {start}"
+            ),
             Self::NotSatisfiable { size } => format!("the value has {size} bytes"),
             Self::Overloaded => {
                 "too many requests are in flight: the caller has used its share of this node".into()
@@ -332,7 +340,8 @@ impl ApiError {
             | Self::Misdirected(_)
             | Self::Unprocessable(_)
             | Self::Beyond { .. }
-            | Self::Compacted { .. }
+            | Self::Compacted(_)
+            | Self::NoHistory(_)
             | Self::NotSatisfiable { .. }
             | Self::OutOfTime
             | Self::OutcomeUnknown(_)
@@ -394,12 +403,6 @@ impl ApiError {
             | Applied::QuotaSet { .. }
             | Applied::Swept { .. } => Self::NOT_UNDERSTOOD,
         }
-    }
-}
-
-impl From<Gone> for ApiError {
-    fn from(gone: Gone) -> Self {
-        Self::Compacted { oldest: gone.oldest }
     }
 }
 

@@ -21,6 +21,7 @@ pub mod enrollment;
 mod error;
 pub mod events;
 pub mod health;
+mod history_start;
 mod key_fetches;
 pub mod keys;
 mod lease_access;
@@ -52,6 +53,7 @@ mod writes;
 
 pub use context::{Disconnect, Origin, Replay, RequestContext};
 pub use error::ApiError;
+pub use history_start::HistoryStart;
 pub use operation::{Operation, leader_error};
 pub use pinned_view::PinnedView;
 pub use reads::Reader;

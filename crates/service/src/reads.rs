@@ -11,6 +11,7 @@ use super::admission::{ByteShare, Slice, read_in_turn, wait_deadline, wait_for_s
 use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::history_start::HistoryStart;
 use super::timings::Phase;
 use credentials::auth::{Permission, Verb};
 use replica::node::Consistency;
@@ -271,6 +272,20 @@ pub fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
 /// Checks that the state after `revision` may still be read.
 #[inline]
 pub fn check_readable(view: &View, revision: u64) -> Result<(), ApiError> {
-    let oldest = view.oldest_revision()?;
-    if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }
+    check_not_before(view, revision, view.oldest_revision()?)
+}
+
+/// Checks that the history has the changes after `revision`. etcd's compaction keeps the changes of
+/// its revision, so this can hold for one revision before [`check_readable`] does.
+#[inline]
+pub fn check_changes_after(view: &View, revision: u64) -> Result<(), ApiError> {
+    check_not_before(view, revision, view.compact_revision())
+}
+
+#[inline]
+fn check_not_before(view: &View, revision: u64, oldest: u64) -> Result<(), ApiError> {
+    if revision < oldest {
+        return Err(ApiError::Compacted(HistoryStart::after(view, oldest)?));
+    }
+    Ok(())
 }

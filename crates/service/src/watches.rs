@@ -9,7 +9,7 @@ use super::admission;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::pinned_view::PinnedView;
-use super::reads::{ReadOptions, Reader};
+use super::reads::{ReadOptions, Reader, check_changes_after};
 use credentials::auth::{Permission, Verb};
 use replica::node::Consistency;
 use replica::node::watch::{PastError, Piece, Revision, Selector, Watch, WatchPermit};
@@ -44,7 +44,7 @@ pub async fn start_position(
     let consistency = if after.is_some() { Consistency::Stale } else { Consistency::Linearizable };
     let view = reader.view(context, ReadOptions::new(consistency, timeout)).await?;
     let Some(revision) = after else { return Ok(view.revision()) };
-    view.kept(revision)?;
+    check_changes_after(&view, revision)?;
     // The watch is not limited to this view, and will deliver what the node has acknowledged.
     context.origin.viewed.set(context.handle.known_revision());
     Ok(revision)

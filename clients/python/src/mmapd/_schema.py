@@ -99,6 +99,7 @@ class PastChange(TypedDict):
 
 
 class Past(TypedDict):
+    complete_since: NotRequired[str | None]
     items: list[PastChange]
     key: NotRequired[str | None]
     key_b64: NotRequired[str | None]
@@ -114,6 +115,7 @@ Outcome: TypeAlias = Literal["not_applied", "unknown"]
 class Problem(TypedDict):
     actual: NotRequired[int | None]
     code: str
+    complete_since: NotRequired[str | None]
     current_etag: NotRequired[str | None]
     detail: str
     limit: NotRequired[int | None]

@@ -62,7 +62,11 @@ pub struct Problem {
     /// The key's `ETag` after a failed condition; absent if there is no such key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current_etag: Option<String>,
-    /// The oldest revision that is still retained, if the request asked for an older one.
+    /// The oldest revision that is still retained, if the request needed an older one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
+    /// The time of the oldest retained change of any key. Absent if the history was never trimmed,
+    /// or that time is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_since: Option<String>,
 }

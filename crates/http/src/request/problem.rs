@@ -7,7 +7,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use api::answers::Problem;
-use service::ApiError;
+use service::{ApiError, HistoryStart};
 
 /// An [`ApiError`] as the result of a handler. The service's own type cannot implement axum's traits.
 #[derive(Debug)]
@@ -40,9 +40,11 @@ impl ToProblem for ApiError {
                 (StatusCode::UNAUTHORIZED, "Not authenticated")
             }
             Self::Forbidden(_) | Self::FromPage(_) => (StatusCode::FORBIDDEN, "Forbidden"),
-            Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => {
-                (StatusCode::NOT_FOUND, "Not found")
-            }
+            Self::NotFound(_)
+            | Self::NoRoute(_)
+            | Self::NoKey
+            | Self::NoHistory(_)
+            | Self::NoLease(_) => (StatusCode::NOT_FOUND, "Not found"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "Method not allowed"),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
             Self::PreconditionFailed { .. } | Self::Fenced(_) => {
@@ -62,7 +64,7 @@ impl ToProblem for ApiError {
             Self::Unprocessable(_) | Self::Beyond { .. } => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "Unprocessable")
             }
-            Self::Compacted { .. } => (StatusCode::GONE, "No longer known"),
+            Self::Compacted(_) => (StatusCode::GONE, "No longer known"),
             Self::NotSatisfiable { .. } => (StatusCode::RANGE_NOT_SATISFIABLE, "No such range"),
             Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => {
                 (StatusCode::TOO_MANY_REQUESTS, "Overloaded")
@@ -95,8 +97,11 @@ impl ToProblem for ApiError {
         let current =
             if let Self::PreconditionFailed { current, .. } = self { *current } else { None };
         let current_etag = current.and_then(|it| etag(it).to_str().ok().map(str::to_owned));
-        let oldest_revision =
-            if let Self::Compacted { oldest } = self { Some(*oldest) } else { None };
+        let start = if let Self::Compacted(start) | Self::NoHistory(start) = self {
+            Some(start)
+        } else {
+            None
+        };
         Problem {
             kind: format!("urn:mmapd:error:{code}"),
             title: title.into(),
@@ -110,7 +115,8 @@ impl ToProblem for ApiError {
             limit,
             actual,
             current_etag,
-            oldest_revision,
+            oldest_revision: start.map(|start| start.revision),
+            complete_since: start.and_then(HistoryStart::complete_since),
         }
     }
 }
@@ -122,7 +128,7 @@ fn reason(error: &ApiError) -> Option<&'static str> {
         ApiError::NoKey => Some("key"),
         ApiError::NoLease(_) => Some("lease"),
         ApiError::NoRoute(_) => Some("route"),
-        ApiError::NotFound(_) => Some("other"),
+        ApiError::NotFound(_) | ApiError::NoHistory(_) => Some("other"),
         ApiError::PreconditionFailed { .. } => Some("condition"),
         ApiError::Fenced(_) => Some("fence"),
         _ => None,
@@ -159,7 +165,8 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
         | ApiError::Encoded
         | ApiError::Misdirected(_)
         | ApiError::Unprocessable(_)
-        | ApiError::Compacted { .. }
+        | ApiError::Compacted(_)
+        | ApiError::NoHistory(_)
         | ApiError::NotSatisfiable { .. }
         | ApiError::Overloaded
         | ApiError::TooManyWatches

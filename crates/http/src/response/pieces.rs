@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use replica::node::watch::OmittedValue;
 use service::ApiError;
+use service::reads::check_changes_after;
 use state::View;
 
 /// Values up to this length are written at once.
@@ -63,7 +64,7 @@ impl LongValue {
 
     /// Writes the next part of the value.
     fn write(&mut self, view: &View, out: &mut Vec<u8>) -> Result<(), ApiError> {
-        view.kept(self.revision)?;
+        check_changes_after(view, self.revision)?;
         let record = view.get_at(&self.key, self.revision)?;
         let value = record.map(|record| record.value).filter(|value| value.len() == self.len);
         let damaged = || ApiError::Damaged("a value is not the one that was listed".into());

@@ -5,12 +5,12 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 
-use super::keys::envelope::format_time;
 use super::operator::read_operation;
 use crate::declared::{Declared, routes};
 use api::enrollment::{
     ClusterCa, Enrolled, Enrollment, JoinTokenBody, JoinTokenList, NewJoinToken,
 };
+use api::moment::format_time;
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::{Waiting, query};
 use mmapd_http::request::policy::{Audience, PeerPort};

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use super::keys::envelope::{content_type, format_time, optional_lease};
+use super::keys::envelope::{content_type, optional_lease};
 use super::moment::Moment;
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
@@ -15,16 +15,17 @@ use super::write::write_options;
 use crate::declared::{Declared, routes};
 use crate::routes::keys::KeyInPath;
 use crate::routes::write::WriteHeaders;
-use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
+use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionList};
 use api::encoding::{encode, encode_key, id_text};
+use api::moment::format_time;
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::extract;
 use mmapd_http::request::parameters::{Forwarding, Reading, parameters, query};
 use mmapd_http::request::problem::HttpError;
 use replica::node::Consistency;
 use service::admission::ByteShare;
-use service::reads::{ReadOptions, Reader};
-use service::{ApiError, RequestContext, maintenance};
+use service::reads::{ReadOptions, Reader, check_changes_after};
+use service::{ApiError, HistoryStart, RequestContext, maintenance};
 use state::{Change, KeyRange, Kind, RevisionSummary, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -120,7 +121,7 @@ impl HistoryParameters {
     ),
     responses(
         (status = 200, body = Past, description = "a page; empty if the last change is older than the history"),
-        (status = 404, description = "`not-found`: the key does not exist and has no history"),
+        (status = 404, description = "`not-found`: the key does not exist, and has no change after `oldest_revision`"),
         (status = 410, description = "`compacted`: the history before `before` is gone; it begins after `oldest_revision`"),
         (status = 422, description = "`unprocessable`"),
     ),
@@ -149,9 +150,9 @@ fn page(
     most: usize,
     share: &mut ByteShare,
 ) -> Result<Past, ApiError> {
-    let oldest = view.oldest_revision()?;
+    let start = HistoryStart::of(view)?;
     if before.is_some_and(|before| before <= view.compact_revision()) {
-        return Err(ApiError::Compacted { oldest });
+        return Err(ApiError::Compacted(start));
     }
     let mut reserved = Ok(());
     let admit = |value_len| {
@@ -162,7 +163,7 @@ fn page(
         view.history_while(key, before.unwrap_or(u64::MAX), (most, PAGE_BYTES), admit)?;
     reserved?;
     if found.is_empty() && view.get(key)?.is_none() && !view.history(key, u64::MAX, 0, 0)?.1 {
-        return Err(ApiError::NotFound("the key does not exist and has no history".into()));
+        return Err(ApiError::NoHistory(start));
     }
     let next_before = found.last().filter(|_| more).map(|change| change.revision);
     let (text, key_b64) = encode_key(key);
@@ -173,7 +174,8 @@ fn page(
         items: found.iter().map(to_json).collect(),
         more,
         next_before,
-        oldest_revision: oldest,
+        oldest_revision: start.revision,
+        complete_since: start.complete_since(),
     })
 }
 
@@ -196,7 +198,7 @@ parameters! {
     get, path = "/v1/history", operation_id = "listRevisions", tag = "keys",
     params(RevisionsParameters, HistoryParameters, Reading),
     responses(
-        (status = 200, body = RevisionPage, description = "a page; empty if the history has no such revision"),
+        (status = 200, body = RevisionList, description = "a page; empty if the history has no such revision"),
         (status = 410, description = "`compacted`: `after` is older than `oldest_revision`"),
         (status = 422, description = "`unprocessable`"),
     ),
@@ -213,7 +215,7 @@ pub(crate) async fn revisions(
     let reader = Reader::of_keys(&context, range.clone())?;
     let before = paging.end(&context, &reader, &reading).await?;
     read_page(&context, &reader, uri, &reading, move |view, share| {
-        after.map_or(Ok(()), |after| view.kept(after))?;
+        after.map_or(Ok(()), |after| check_changes_after(view, after))?;
         let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
         share.reserve(found.iter().map(|it| (it.first.len() + it.last.len()) as u64).sum())?;
@@ -221,8 +223,15 @@ pub(crate) async fn revisions(
         let items: Vec<_> = found.into_iter().take(limit).map(revision_json).collect();
         let next_before =
             items.last().filter(|_| more && after.is_none()).map(|last| last.revision);
-        let (revision, oldest_revision) = (view.revision(), view.oldest_revision()?);
-        Ok(RevisionPage { revision, items, more, next_before, oldest_revision })
+        let start = HistoryStart::of(view)?;
+        Ok(RevisionList {
+            revision: view.revision(),
+            items,
+            more,
+            next_before,
+            oldest_revision: start.revision,
+            complete_since: start.complete_since(),
+        })
     })
     .await
     .map_err(HttpError)

@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::Request;
 
 use super::accounts::rights::to_json;
-use super::keys::envelope::format_time;
 use crate::declared::{Declared, routes};
 use api::answers::CallerBody;
+use api::moment::format_time;
 use credentials::auth::Caller;
 use mmapd_http::request::parameters::query;
 use mmapd_http::request::problem::HttpError;

@@ -125,6 +125,23 @@ impl View {
         Ok(stamps.into_values().rev().take(REVISIONS).max().unwrap_or(0))
     }
 
+    /// The stamp of the history's first change after `revision`; 0 if there is none, or it has no
+    /// stamp. The cost does not depend on the size of that change.
+    pub fn first_stamp_ms(&self, revision: u64) -> Result<u64, StoreError> {
+        let history = History::new(&self.snapshot)?;
+        let deletions = history.deletions();
+        let deferred = deletions.after(revision).next().map(|(at, _)| (at, deletions.wall_ms(at)));
+        let mut events = history.scan_from((revision.saturating_add(1), 0));
+        let mut stored = None;
+        if let Some((id, bytes)) = events.next()? {
+            let ((at, _), event) = history::decode(id, bytes)?;
+            let arena = Arena::default();
+            let written = history.at(event.key, at, &arena)?;
+            stored = Some((at, written.map_or(event.cause.wall_ms, |record| record.wall_ms)));
+        }
+        Ok(deferred.into_iter().chain(stored).min().map_or(0, |(_, stamp_ms)| stamp_ms))
+    }
+
     /// The number of keys in each range after `revision`. The ranges are in order and do not
     /// overlap. The caller has checked the revision with [`View::kept`].
     pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {

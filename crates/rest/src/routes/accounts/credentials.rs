@@ -6,12 +6,12 @@ use axum::http::StatusCode;
 
 use super::{name, read_all, read_change, remove};
 use crate::declared::{Declared, routes};
-use crate::routes::keys::envelope::format_time;
 use crate::routes::write::ttl_ms;
 use api::accounts::{
     AccountChange, AccountInfo, IssuedCertificate, IssuedToken, NewCertificate, NewToken, NewUser,
     Secret, TokenInfo, TokenList, UserList,
 };
+use api::moment::format_time;
 use credentials::auth::{Account, AccountError, Kind};
 use credentials::pki::ClientKey;
 use mmapd_http::request::parameters::Waiting;

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 
 use super::{name, read_all, read_change, remove};
 use crate::declared::{Declared, routes};
-use crate::routes::keys::envelope::format_time;
 use api::jwt::{BindingInfo, BindingList, BindingSpec, IssuerInfo, IssuerList, IssuerSpec};
+use api::moment::format_time;
 use credentials::auth::{Binding, Issuer, Kind};
 use mmapd_http::request::parameters::Waiting;
 use mmapd_http::request::problem::HttpError;

@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 
 use api::answers::{Envelope, Written};
 use api::encoding::{Encoding, encode, encode_key, id_text};
-use api::{moment, show_duration};
+use api::moment::format_time;
+use api::show_duration;
 use state::Record;
 
 /// The content type of a value that was written without one.
@@ -74,11 +75,6 @@ pub(crate) fn write_json(key: &[u8], written: &state::Written, now_ms: u64) -> W
         ttl: format_ttl(written.ttl_ms),
         prev,
     }
-}
-
-/// A wall-clock time in milliseconds since 1970, in the form of RFC 3339; 0 means unknown.
-pub(crate) fn format_time(wall_ms: u64) -> Option<String> {
-    (1..=moment::LATEST_MS).contains(&wall_ms).then(|| moment::utc(wall_ms))
 }
 
 /// The id of a lease; 0 means none.

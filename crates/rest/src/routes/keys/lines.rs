@@ -25,6 +25,7 @@ use mmapd_http::request::problem::ToProblem;
 use mmapd_http::request::{accept, lazy_body};
 use mmapd_http::response::pieces::{LONG, LongValue, Pieces};
 use service::admission::{Charge, SLICE, read_in_turn};
+use service::reads::check_changes_after;
 use service::{ApiError, PinnedView, Reader, RequestContext, log_late};
 use state::{ChangedKeys, Item, View};
 
@@ -135,7 +136,7 @@ impl Lines {
         if view.revision() < self.revision {
             return Err(ApiError::Rebuilding);
         }
-        view.kept(self.revision)?;
+        check_changes_after(&view, self.revision)?;
         self.pinned = PinnedView::new(view.clone(), Some(self.revision), &self.context);
         Ok(view)
     }
