@@ -77,6 +77,14 @@ impl Listing {
         }
     }
 
+    /// About how many bytes of log a replay reads from the entry `index` to `target`.
+    pub(crate) fn log_bytes(&self, index: u64, target: Target) -> u64 {
+        let horizon = self.horizon(target);
+        let is_needed = |it: &&Segment| it.last > index && it.first <= horizon;
+        let needed = self.inventory.segments.iter().filter(is_needed);
+        needed.map(|it| it.bytes).fold(0, u64::saturating_add)
+    }
+
     pub(crate) fn taken(&self, full: &Full) -> Taken {
         let Full { name, manifest, .. } = full;
         let included = self.inventory.segments.iter().filter(|it| it.last <= manifest.index);

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crate::clocks::{Clocks, Reading, Side, Taken, Upload, Window};
 use crate::error::Error;
+use crate::follower::Follower;
 use crate::limits::Budget;
 use api::moment;
-use state::{Limits, Request, is_stamped_after};
+use state::{Limits, Request, View, is_stamped_after};
 use store::{Db, Entry, StoreError};
 
 const BATCH: usize = 256;
@@ -55,8 +56,9 @@ impl fmt::Display for Point {
 /// Only applying an entry shows whether it changes a key. So before an entry that may be later than
 /// the target time, the replay writes a checkpoint and continues tentatively, in memory. If the
 /// next change is later too, or there is none, that checkpoint is the result.
-pub(crate) struct Replay {
+pub(crate) struct Replay<'a> {
     db: Db,
+    follower: Option<Follower<'a>>,
     target: Target,
     budget: Budget,
     clocks: Clocks,
@@ -73,7 +75,7 @@ pub(crate) struct Replay {
     pub(crate) undecided: Option<String>,
 }
 
-impl Replay {
+impl<'a> Replay<'a> {
     /// `db` has the full backup with the times `taken`.
     pub(crate) fn new(db: Db, taken: Taken, target: Target, budget: Budget) -> Result<Self, Error> {
         let state = db.state();
@@ -90,8 +92,14 @@ impl Replay {
             is_done: target == Target::Revision(reached.index),
             wrong_clock: None,
             undecided: None,
+            follower: None,
             db,
         })
+    }
+
+    /// Passes the changes of all further entries to `follower`.
+    pub(crate) fn followed_by(self, follower: Follower<'a>) -> Self {
+        Self { follower: Some(follower), ..self }
     }
 
     /// The index and chain hash that the next entry must follow.
@@ -141,6 +149,10 @@ impl Replay {
     /// Applies the first entries, as many as the memory allows, and returns their number.
     fn execute(&mut self, entries: &[Entry]) -> Result<usize, Error> {
         let steps = self.budget.dirty_bytes / DIRTY_BYTES_PER_STEP;
+        // A follower must read the earlier changes before an entry removes them from the history.
+        let trimming = || entries.iter().skip(1).position(state::trims_history);
+        let end = self.follower.as_ref().and_then(|_| trimming());
+        let entries = end.map_or(entries, |last| &entries[..=last]);
         let mut applied = 0;
         let mut txn = self.db.begin();
         let is_enough = |work| work >= steps;
@@ -158,6 +170,9 @@ impl Replay {
         self.reached = Point { index, time_ms };
         self.reached_chain = chain;
         self.is_done = self.target == Target::Revision(index);
+        if let Some(follower) = &mut self.follower {
+            self.is_done |= follower.read(&View::new(self.db.published().snapshot()))?.is_break();
+        }
         if self.db.dirty_bytes() >= self.budget.dirty_bytes { self.checkpoint() } else { Ok(()) }
     }
 

@@ -28,8 +28,8 @@ use store::{Db, StoreError};
 
 /// One cluster's archive, opened for reading.
 pub struct Archive<'a> {
-    source: Source<'a>,
-    listing: Listing,
+    pub(crate) source: Source<'a>,
+    pub(crate) listing: Listing,
     identities: Identities,
 }
 
@@ -47,6 +47,13 @@ pub struct Reached {
     pub full: u64,
     /// The archive has no later entry.
     pub is_latest: bool,
+}
+
+/// A finished restore, with what is needed to replay more of the log.
+pub(crate) struct Base<'a> {
+    pub(crate) reached: Reached,
+    pub(crate) full: Full,
+    pub(crate) forks: Forks<'a>,
 }
 
 impl<'a> Archive<'a> {
@@ -154,7 +161,7 @@ impl<'a> Archive<'a> {
         }
     }
 
-    fn not_covered(&self) -> Error {
+    pub(crate) fn not_covered(&self) -> Error {
         let coverage = self.coverage();
         Error::NotCovered(format!("the archive does not cover that point: it has {coverage}"))
     }
@@ -162,6 +169,14 @@ impl<'a> Archive<'a> {
     /// Writes the database as of `target` to `draft`. If a full backup cannot be read, the one
     /// before it is used with more of the log.
     pub fn restore(&self, draft: &mut Draft, target: Target) -> Result<Reached, Error> {
+        Ok(self.restore_base(draft, target)?.reached)
+    }
+
+    pub(crate) fn restore_base(
+        &self,
+        draft: &mut Draft,
+        target: Target,
+    ) -> Result<Base<'_>, Error> {
         let newest = self.last_entry();
         let mut manifests = self.listing.manifests();
         if manifests.is_empty() {
@@ -208,7 +223,8 @@ impl<'a> Archive<'a> {
                         self.source.warn(warning);
                     }
                     draft.point_ms = Some(point.time_ms);
-                    return Ok(Reached { point, full: index, is_latest: point.index == newest });
+                    let reached = Reached { point, full: index, is_latest: point.index == newest };
+                    return Ok(Base { reached, full, forks });
                 }
                 // A missing key or a full disk would fail an older backup too.
                 Err(error @ (Error::Fault(Fault::Config(_)) | Error::Local(_))) if has_manifest => {
@@ -232,16 +248,21 @@ impl<'a> Archive<'a> {
         target: Target,
         read: impl FnOnce(&View) -> Result<T, StoreError>,
     ) -> Result<(Reached, T), Error> {
+        let mut draft = self.scratch(file);
+        let reached = self.restore(&mut draft, target)?;
+        let db = draft.open()?;
+        Ok((reached, read(&View::new(db.published().snapshot()))?))
+    }
+
+    /// A draft in `file` that can hold any point of the archive.
+    pub(crate) fn scratch(&self, file: &Path) -> Draft {
         // Parts may be compressed, so only their number bounds the size of the database.
         let mut sizes = BTreeMap::new();
         for index in self.listing.objects.iter().filter_map(|it| index_in("parts", &it.name)) {
             *sizes.entry(index).or_insert(0) += OBJECT_MAX;
         }
         let largest = sizes.into_values().max().unwrap_or(0);
-        let mut draft = Draft::scratch(file, settings::Storage::default().map_max.max(largest));
-        let reached = self.restore(&mut draft, target)?;
-        let db = draft.open()?;
-        Ok((reached, read(&View::new(db.published().snapshot()))?))
+        Draft::scratch(file, settings::Storage::default().map_max.max(largest))
     }
 
     fn read_manifests<'s>(&'s self, all: &[(u64, &'s Listed)], expected: usize) -> ReadAhead<'s> {
@@ -269,16 +290,14 @@ impl<'a> Archive<'a> {
         full: &Full,
         draft: &mut Draft,
         target: Target,
-    ) -> Result<Option<Replay>, Error> {
+    ) -> Result<Option<Replay<'static>>, Error> {
         let manifest = &full.manifest;
         let mut taken = self.listing.taken(full);
         if !is_before(manifest, taken, target)? {
             return Ok(None);
         }
-        let horizon = self.listing.horizon(target);
-        let is_needed = |it: &&Segment| it.last > manifest.index && it.first <= horizon;
-        let log = self.listing.inventory.segments.iter().filter(is_needed).map(|it| it.bytes);
-        (self.source.report)(Progress::Started(log.fold(manifest.bytes, u64::saturating_add)));
+        let log_bytes = self.listing.log_bytes(manifest.index, target);
+        (self.source.report)(Progress::Started(manifest.bytes.saturating_add(log_bytes)));
 
         let parts = manifest.parts.iter().map(|name| (name.as_str(), self.listing.bytes(name)));
         let mut reader = self.source.read_ahead(parts.collect(), manifest.parts.len());
@@ -291,14 +310,15 @@ impl<'a> Archive<'a> {
         Replay::new(db, taken, target, self.source.budget).map(Some)
     }
 
-    fn replay(
+    pub(crate) fn replay(
         &self,
         full: &Full,
-        mut replay: Replay,
+        mut replay: Replay<'_>,
         target: Target,
         forks: &mut Forks<'_>,
     ) -> Result<Point, Error> {
-        let log = self.listing.log_after(full);
+        let mut log = self.listing.log_after(full);
+        log.retain(|(segment, _)| segment.last > replay.reached.index);
         let end =
             if let Target::Revision(index) = target { index } else { self.listing.horizon(target) };
         let objects = log.iter().map(|(it, _)| (it.name.as_str(), it.bytes)).collect();
@@ -365,7 +385,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Fails unless the replay ended at the only point that the time `at` can mean.
-    fn check_time(&self, replay: &Replay, at: u64, forks: &Forks<'_>) -> Result<(), Error> {
+    fn check_time(&self, replay: &Replay<'_>, at: u64, forks: &Forks<'_>) -> Result<(), Error> {
         let index = replay.reached.index;
         let is_timely = |it: &&Segment| {
             it.first > index && it.time_ms != 0 && !is_stamped_after(it.time_ms, at)

@@ -1,0 +1,113 @@
+//! Lists the changes of a key range that an archive has, in one pass over its log.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::clocks::{NEVER, Taken};
+use crate::error::Error;
+use crate::follower::{Follower, Visitor};
+use crate::replay::{Point, Replay, Target};
+use crate::restore::{Archive, Base};
+use crate::source::Progress;
+use archiver::Fault;
+use replica::node::offline::restore::Draft;
+use state::{ChangePosition, KeyRange};
+
+/// A part of the log that was replayed without a gap.
+#[derive(Clone, Copy, Debug)]
+pub struct Replayed {
+    /// The state before the first visited change.
+    pub from: Point,
+    /// The last replayed entry.
+    pub to: u64,
+}
+
+impl Archive<'_> {
+    /// Visits the changes of `range` after the point `from`, up to the revision `to` or the archive's
+    /// end. `file` is the path for a temporary database.
+    pub fn changes(
+        &self,
+        file: &Path,
+        range: &KeyRange,
+        from: Target,
+        to: Option<u64>,
+        visit: Visitor<'_>,
+    ) -> Result<Replayed, Error> {
+        if to.is_some_and(|to| to > self.last_entry()) {
+            return Err(self.not_covered());
+        }
+        let mut draft = self.scratch(file);
+        let base = self.restore_base(&mut draft, from)?;
+        let from = base.reached.point;
+        if let Some(to) = to.filter(|to| *to < from.index) {
+            return Err(Error::config(format!("revision {to} is before {from}")));
+        }
+        Ok(Replayed { from, to: self.follow(&draft, base, range, to, visit)? })
+    }
+
+    /// Like [`Self::changes`], from the oldest full backup on. After a gap it reports a warning, and
+    /// continues with the next full backup. Returns the last part without a gap.
+    pub fn all_changes(
+        &self,
+        file: &Path,
+        range: &KeyRange,
+        to: Option<u64>,
+        visit: Visitor<'_>,
+    ) -> Result<Replayed, Error> {
+        let to = to.filter(|to| *to < self.last_entry());
+        let fulls: BTreeSet<_> = self.listing.manifests().iter().map(|(index, _)| *index).collect();
+        let mut replayed: Option<Replayed> = None;
+        let mut failure = None;
+        for &full in fulls.range(..=to.unwrap_or(u64::MAX)) {
+            if replayed.is_some_and(|it| full <= it.to) {
+                continue;
+            }
+            let mut draft = self.scratch(file);
+            let base = match self.restore_base(&mut draft, Target::Revision(full)) {
+                // The cluster may also have pruned this backup since the listing.
+                Err(
+                    error @ (Error::Gap { .. }
+                    | Error::Fault(Fault::Missing(_) | Fault::Corrupt { .. })),
+                ) => {
+                    failure = Some(error);
+                    continue;
+                }
+                base => base?,
+            };
+            let from = base.reached.point;
+            match self.follow(&draft, base, range, to, visit) {
+                Err(Error::Gap { fault, reached }) => {
+                    self.warn(format!("{fault}, so changes after {reached} are missing"));
+                    replayed = Some(Replayed { from, to: reached.index });
+                }
+                end => return Ok(Replayed { from, to: end? }),
+            }
+        }
+        replayed.ok_or_else(|| failure.unwrap_or_else(|| self.not_covered()))
+    }
+
+    /// Continues the restore that ended at `base`. Returns the last replayed entry.
+    fn follow(
+        &self,
+        draft: &Draft,
+        Base { reached, full, mut forks }: Base<'_>,
+        range: &KeyRange,
+        to: Option<u64>,
+        visit: Visitor<'_>,
+    ) -> Result<u64, Error> {
+        let (from, target) = (reached.point, Target::new(to, None));
+        (self.source.report)(Progress::Started(self.listing.log_bytes(from.index, target)));
+        let db = draft.open()?;
+        let age_ms = u64::try_from(from.age().as_millis()).unwrap_or(u64::MAX);
+        let follower = Follower {
+            range,
+            position: ChangePosition::after(db.state().revision),
+            now_ms: db.state().time_ms.saturating_add(age_ms),
+            visit,
+            report: self.source.report,
+        };
+        let taken = Taken { began_ms: from.time_ms, stored_ms: NEVER, stamp_ms: from.time_ms };
+        let replay = Replay::new(db, taken, target, self.source.budget)?.followed_by(follower);
+        Ok(self.replay(&full, replay, target, &mut forks)?.index)
+    }
+}
