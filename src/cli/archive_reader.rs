@@ -1,25 +1,28 @@
-//! Reads archives of continuous backups on this machine, for `backups --from`, `backups verify` and
-//! `revert --from`.
+//! Reads archives of continuous backups on this machine, for `backups verify` and the commands that
+//! take `--from`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
+use std::ops::ControlFlow;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use tokio::sync::mpsc;
 
 use crate::node::offline::check_database;
 use api::moment;
-use archive::{Archive, Destination, Error, Fault, Progress, Reached, Target};
-use client::{BackupsBody, Entry};
+use archive::{Archive, Destination, Error, Fault, Progress, Reached, Replayed, Target};
+use client::{BackupsBody, Entry, Reason};
 use ctl::signals::{Signals, apart};
 use ctl::{
-    ArchiveQuery, ArchiveReader, ArchivedKeys, Failure, Running, VerifiedPoint, VerifyQuery, show,
+    ArchiveQuery, ArchiveReader, ArchivedChange, ArchivedKeys, ArchivedPeriod, ArchivedVersion,
+    ChangeVisitor, Failure, Running, VerifiedPoint, VerifyQuery, show,
 };
-use state::{Item, Range};
+use state::{Change, Item, OwnedRecord, Range};
 
 /// Reads an archive in this process, without a cluster.
 pub(super) struct DirectReader;
@@ -38,6 +41,16 @@ impl ArchiveReader for DirectReader {
 
     fn read_keys<'a>(&self, url: &'a str, query: ArchiveQuery) -> Running<'a, ArchivedKeys> {
         Box::pin(read_keys(url, query))
+    }
+
+    fn read_changes<'a>(
+        &self,
+        url: &'a str,
+        query: ArchiveQuery,
+        to: Option<u64>,
+        visit: ChangeVisitor<'a>,
+    ) -> Running<'a, ArchivedPeriod> {
+        Box::pin(read_changes(url, query, to, visit))
     }
 
     fn verify<'a>(&self, url: &'a str, query: VerifyQuery) -> Running<'a, VerifiedPoint> {
@@ -64,8 +77,8 @@ fn failure(error: impl Into<Error>) -> Failure {
     }
 }
 
-/// Calls `read` with the archive and a path for a temporary database, which is then removed. Also
-/// returns the warnings that were printed.
+/// Calls `read` with the archive and a path for a temporary database, which is then removed, also
+/// after a signal. Also returns the warnings that were printed.
 async fn with_archive<T: Send + 'static>(
     destination: Destination,
     identity: Option<PathBuf>,
@@ -74,6 +87,7 @@ async fn with_archive<T: Send + 'static>(
     if let Some(identity) = &identity {
         show::warn_if_exposed(identity);
     }
+    let mut signals = Signals::new()?;
     let private = Permissions::from_mode(0o700);
     let scratch = tempfile::Builder::new().prefix("mmapd-").permissions(private).tempdir();
     let scratch = scratch.map_err(|why| {
@@ -96,7 +110,12 @@ async fn with_archive<T: Send + 'static>(
         bar.finish_and_clear();
         found.map(|found| (found, warnings.take()))
     };
-    apart(work).await?.map_err(failure)
+    let found = tokio::select! {
+        found = apart(work) => found?,
+        _ = signals.next() => return Err(Failure::other("interrupted while reading the archive")),
+    };
+    signals.exit_on_next();
+    found.map_err(failure)
 }
 
 pub(super) fn warn_if_mistyped(url: &str) {
@@ -124,15 +143,69 @@ async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failu
                 keys.insert(entry.key.clone(), entry);
                 true
             })?;
-            Ok(keys)
+            let last =
+                view.revisions(&range, (view.revision().saturating_sub(1), u64::MAX), true, 1)?;
+            let deletions = last.iter().filter(|it| Some(it.revision) == revision);
+            Ok((keys, deletions.map(|it| it.deletes).sum()))
         })
     });
-    let ((Reached { point, .. }, mut keys), _) = read.await?;
+    let ((Reached { point, .. }, (mut keys, deletes)), _) = read.await?;
     show::aside(&format!("read {point} from the archive"));
     for entry in keys.values_mut() {
         entry.ttl = entry.ttl.map(|ttl| ttl.saturating_sub(point.age()));
     }
-    Ok(ArchivedKeys { revision: point.index, keys })
+    Ok(ArchivedKeys { revision: point.index, keys, deletes })
+}
+
+async fn read_changes(
+    url: &str,
+    query: ArchiveQuery,
+    to: Option<u64>,
+    visit: ChangeVisitor<'_>,
+) -> Result<ArchivedPeriod, Failure> {
+    let ArchiveQuery { identity, revision, at, range } = query;
+    show_time(at);
+    let (sender, mut receiver) = mpsc::channel(1);
+    let replay = with_archive(destination(url)?, identity, move |archive, file| {
+        let mut send = |changes, now_ms| match sender.blocking_send((changes, now_ms)) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        };
+        match Target::new(revision, at) {
+            Target::Latest => archive.all_changes(file, &range, to, &mut send),
+            from @ (Target::Revision(_) | Target::Time(_)) => {
+                archive.changes(file, &range, from, to, &mut send)
+            }
+        }
+    });
+    // Dropping the receiver ends the replay.
+    let receive = async move {
+        while let Some((changes, now_ms)) = receiver.recv().await {
+            for change in changes {
+                if visit(archived_change(change, now_ms)).is_break() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    };
+    let ((Replayed { from, to }, _), ()) = tokio::try_join!(replay, receive)?;
+    Ok(ArchivedPeriod { from: from.index, from_ms: from.time_ms, to })
+}
+
+fn archived_change(change: Change, now_ms: u64) -> ArchivedChange {
+    let Change { revision, reason, by, wall_ms, key, record, prev, .. } = change;
+    let version = |record: OwnedRecord| ArchivedVersion {
+        entry: entry(&Item { key: &key, record: record.as_record() }, now_ms),
+        time_ms: record.wall_ms,
+    };
+    let reason = match reason {
+        state::Reason::Request => Reason::Request,
+        state::Reason::Ttl => Reason::Ttl,
+        state::Reason::Lease => Reason::Lease,
+    };
+    let (before, after) = (prev.map(version), record.map(version));
+    ArchivedChange { revision, time_ms: wall_ms, reason, by, key, before, after }
 }
 
 async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure> {
@@ -159,17 +232,12 @@ async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure>
         // The operator's keys will sign requests to it.
         show::aside(&format!("using {}", show::text(service.as_bytes())));
     }
-    let mut signals = Signals::new()?;
     let check = with_archive(destination, identity, move |archive, file| {
         let (reached, keys) =
             archive.inspect(file, Target::new(revision, at), |it| Ok(it.keys()))?;
         Ok((archive.url().to_owned(), reached, keys, check_database(file)?))
     });
-    let ((url, Reached { point, full, is_latest }, keys, findings), warnings) = tokio::select! {
-        checked = check => checked?,
-        // Dropping the future removes the temporary directory.
-        _ = signals.next() => return Err(Failure::other("interrupted; nothing was verified")),
-    };
+    let ((url, Reached { point, full, is_latest }, keys, findings), warnings) = check.await?;
     if let Some(finding) = findings.list.first() {
         let why = finding.why_without_keys();
         return Err(Failure::other(format!("{point} is corrupt: {}: {why}", finding.what)));

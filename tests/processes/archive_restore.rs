@@ -153,7 +153,7 @@ fn closed_port() -> String {
 }
 
 /// Restarts the node until it has taken a full backup of the current keys. Returns its revision.
-fn take_full_backup(it: &mut Fixture, revision: u64) -> u64 {
+pub(crate) fn take_full_backup(it: &mut Fixture, revision: u64) -> u64 {
     let node = &mut it.cluster.nodes[0];
     node.kill();
     node.env.push(("MMAPD_BACKUP__FULL_INTERVAL".into(), "100ms".into()));

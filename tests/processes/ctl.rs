@@ -9,6 +9,7 @@ mod events;
 mod formats;
 mod habits;
 mod help;
+mod history;
 mod input;
 mod permissions;
 mod quotas;
@@ -16,6 +17,7 @@ mod revert;
 mod settings;
 mod standby;
 mod sync;
+mod undo;
 
 use crate::support;
 

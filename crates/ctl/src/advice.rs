@@ -1,11 +1,13 @@
-//! What `revert` advises when the history is too short: the same command with `--from`.
+//! Commands that the user can copy: the same command with `--from` if the history is too short, and
+//! the `undo` for a deletion.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
+use crate::archives::FromArchive;
 use crate::past::When;
-use crate::{program, show};
+use crate::{Common, Failure, program, show};
 use api::moment;
 use client::{BackupRange, BackupsBody, Client, url_without_user};
 use files::shell_word;
@@ -13,15 +15,54 @@ use files::shell_word;
 /// The advice is optional, so it must not delay the error for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Says whether the cluster's archive has the point `when`, which is before the history's `oldest`
-/// revision. A command to copy is on the last line.
-pub(super) async fn use_archive(client: &Client, when: When, oldest: u64) -> String {
+/// The global options that select the cluster and the credentials.
+const CONNECTION: [&str; 8] = [
+    "--endpoint",
+    "--endpoints",
+    "--context",
+    "--token",
+    "--cacert",
+    "--cert",
+    "--key",
+    "--cert-key",
+];
+
+/// Passes `result` on. If the history was too short for the point `when`, adds whether the cluster's
+/// archive has that point. Without a point, any change before the history is of interest.
+pub(super) async fn or_archive(
+    result: Result<(), Failure>,
+    common: &Common,
+    when: When,
+) -> Result<(), Failure> {
+    let Err(failure) = result else { return Ok(()) };
+    let Some(oldest) = failure.oldest_revision().filter(|oldest| *oldest > 0) else {
+        return Err(failure);
+    };
+    Err(failure.more(&use_archive(&common.client()?, when, oldest).await))
+}
+
+/// The command that undoes `revision` on the cluster that the running command has used.
+pub(super) fn undo_command(revision: u64, archive: Option<&FromArchive>) -> String {
+    let mut words = vec![program().to_owned(), "undo".to_owned(), revision.to_string()];
+    if let Some(FromArchive { url: Some(url), identity }) = archive {
+        words.extend(["--from".to_owned(), shell_word(url)]);
+        words.extend(identity.iter().flat_map(|file| ["--identity".to_owned(), shell_word(file)]));
+    }
+    words.extend(option_words(&arguments(), None, |name| CONNECTION.contains(&name)));
+    words.join(" ")
+}
+
+fn arguments() -> Vec<Vec<u8>> {
+    std::env::args_os().skip(1).map(OsStringExt::into_vec).collect()
+}
+
+/// A command to copy is on the last line.
+async fn use_archive(client: &Client, when: When, oldest: u64) -> String {
     let status = match tokio::time::timeout(STATUS_TIMEOUT, client.backups()).await {
         Ok(status) => status.map_err(|error| error.to_string()),
         Err(_) => Err("timed out".to_owned()),
     };
-    let args: Vec<_> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
-    advice(status, when, oldest, &args)
+    advice(status, when, oldest, &arguments())
 }
 
 fn advice(
@@ -30,12 +71,13 @@ fn advice(
     oldest: u64,
     args: &[Vec<u8>],
 ) -> String {
+    let wanted = if when.revision.or(when.at).is_some() { "that point" } else { "older changes" };
     let status = match status {
         Ok(status) => status,
         Err(why) => {
             return format!(
-                "the status of continuous backups cannot be read ({}). If an archive has that \
-                 point, run this with its URL:\n  {}",
+                "the status of continuous backups cannot be read ({}). If an archive has \
+                 {wanted}, run this with its URL:\n  {}",
                 show::text(why.as_bytes()),
                 command(args, when, &["--from", "URL"])
             );
@@ -47,11 +89,11 @@ fn advice(
     };
     if !status.ranges.iter().any(|range| covers(range, when, oldest)) {
         return format!(
-            "the archive does not have that point either: `{} backups` shows what it has",
+            "the archive does not have {wanted} either: `{} backups` shows what it has",
             program()
         );
     }
-    let mut text = "the archive has that point. Run this".to_owned();
+    let mut text = format!("the archive has {wanted}. Run this");
     let mut options = vec!["--from", url];
     let variables: &[_] = match url.split_once("://") {
         Some(("s3", _)) => {
@@ -78,38 +120,52 @@ fn covers(range: &BackupRange, when: When, oldest: u64) -> bool {
     if let Some(revision) = when.revision {
         return (range.from_revision..=range.to_revision).contains(&revision);
     }
+    if when.at.is_none() {
+        return range.from_revision < oldest;
+    }
     // A range ends with its last write. If it reaches the history, no later write is missing.
     moment::parse_zoned(&range.from).is_ok_and(|from| Some(from) <= when.at)
         && (range.to_revision >= oldest || when.at <= moment::parse_zoned(&range.to).ok())
 }
 
-/// The command line `args` with further `options`. Secrets are left out, and the time is absolute
-/// because an age would select a later point.
+/// The command line `args` with further `options`.
 fn command(args: &[Vec<u8>], when: When, options: &[&str]) -> String {
-    let (flags, operands) = args.split_at(args.iter().take_while(|arg| *arg != b"--").count());
     let mut words = vec![program().to_owned()];
-    let mut flags = flags.iter();
-    while let Some(flag) = flags.next() {
-        let text = String::from_utf8_lossy(flag);
-        let (name, value) = text.split_once('=').map_or((&*text, None), |(a, b)| (a, Some(b)));
-        if !["--at", "--token", "--endpoint", "--endpoints"].contains(&name) {
-            words.push(shell_word(OsStr::from_bytes(flag)));
+    words.extend(option_words(args, when.at, |_| true));
+    words.extend(options.iter().map(shell_word));
+    let operands = args.iter().skip_while(|arg| *arg != b"--");
+    words.extend(operands.map(|operand| shell_word(OsStr::from_bytes(operand))));
+    words.join(" ")
+}
+
+/// The `wanted` arguments before `--`, quoted for a shell. Secrets are left out, and `--at` becomes
+/// the absolute time `at`, because an age would select a later point.
+fn option_words(args: &[Vec<u8>], at: Option<u64>, wanted: fn(&str) -> bool) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut args = args.iter().take_while(|arg| *arg != b"--");
+    while let Some(arg) = args.next() {
+        let mut parts = arg.splitn(2, |byte| *byte == b'=');
+        let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
+        if !wanted(&name) {
             continue;
         }
-        let value = value.map(str::as_bytes).or_else(|| flags.next().map(Vec::as_slice));
-        let value = match name {
-            "--at" => when.at.map(moment::utc).unwrap_or_default(),
+        if name != "--at" && !CONNECTION.contains(&&*name) {
+            words.push(shell_word(OsStr::from_bytes(arg)));
+            continue;
+        }
+        let value = parts.next().or_else(|| args.next().map(Vec::as_slice)).unwrap_or_default();
+        let value = match &*name {
+            "--at" => shell_word(at.map(moment::utc).unwrap_or_default()),
             "--token" => "TOKEN".to_owned(),
-            _ => {
-                let urls = String::from_utf8_lossy(value.unwrap_or_default());
-                urls.split(',').map(without_password).collect::<Vec<_>>().join(",")
+            "--endpoint" | "--endpoints" => {
+                let urls = String::from_utf8_lossy(value);
+                shell_word(urls.split(',').map(without_password).collect::<Vec<_>>().join(","))
             }
+            _ => shell_word(OsStr::from_bytes(value)),
         };
-        words.extend([name.to_owned(), shell_word(value)]);
+        words.extend([name.into_owned(), value]);
     }
-    words.extend(options.iter().map(shell_word));
-    words.extend(operands.iter().map(|operand| shell_word(OsStr::from_bytes(operand))));
-    words.join(" ")
+    words
 }
 
 /// An endpoint may lack its scheme.

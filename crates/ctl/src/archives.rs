@@ -4,14 +4,42 @@
 //! [`ArchiveReader`], so that this crate depends on neither.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 
 use super::Running;
-use client::{BackupsBody, Entry};
+use client::{BackupsBody, Entry, Reason};
 use keyrange::KeyRange;
+
+/// The options of the commands that can read an archive instead of the history.
+#[derive(Args, Debug)]
+#[group(skip)]
+pub(super) struct FromArchive {
+    /// Read this archive of continuous backups instead of the history.
+    #[arg(long = "from", id = "from", value_name = "URL")]
+    pub(super) url: Option<String>,
+    /// The private age key file of an encrypted archive.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    pub(super) identity: Option<PathBuf>,
+}
+
+impl FromArchive {
+    pub(super) fn query(
+        &self,
+        revision: Option<u64>,
+        at: Option<u64>,
+        range: KeyRange,
+    ) -> ArchiveQuery {
+        ArchiveQuery { identity: self.identity.clone(), revision, at, range }
+    }
+}
+
+/// Receives an archive's changes, oldest first.
+pub type ChangeVisitor<'a> = &'a mut dyn FnMut(ArchivedChange) -> ControlFlow<()>;
 
 /// Reads archives without a running cluster.
 pub trait ArchiveReader {
@@ -20,6 +48,16 @@ pub trait ArchiveReader {
 
     /// Reads keys from the archive at `url`, and reports progress on standard error.
     fn read_keys<'a>(&self, url: &'a str, query: ArchiveQuery) -> Running<'a, ArchivedKeys>;
+
+    /// Visits the changes after the point that `query` selects, up to the revision `to`. Without a
+    /// point it begins with the oldest, and skips gaps with a warning.
+    fn read_changes<'a>(
+        &self,
+        url: &'a str,
+        query: ArchiveQuery,
+        to: Option<u64>,
+        visit: ChangeVisitor<'a>,
+    ) -> Running<'a, ArchivedPeriod>;
 
     /// Restores a point into a temporary directory, and checks the result.
     fn verify<'a>(&self, url: &'a str, query: VerifyQuery) -> Running<'a, VerifiedPoint>;
@@ -74,4 +112,38 @@ pub struct ArchivedKeys {
     /// The revision that the query selected.
     pub revision: u64,
     pub keys: BTreeMap<Bytes, Entry>,
+    /// How many keys of the range were deleted by the revision that the query named.
+    pub deletes: u64,
+}
+
+/// One change of one key.
+#[derive(Debug)]
+pub struct ArchivedChange {
+    pub revision: u64,
+    /// Unix milliseconds; 0 if unknown.
+    pub time_ms: u64,
+    pub reason: Reason,
+    pub by: Option<String>,
+    pub key: Bytes,
+    /// `None` if the key did not exist.
+    pub before: Option<ArchivedVersion>,
+    /// `None` if the key was deleted.
+    pub after: Option<ArchivedVersion>,
+}
+
+/// A key's entry, with the time to live that it would have now.
+#[derive(Debug)]
+pub struct ArchivedVersion {
+    pub entry: Entry,
+    /// When it was written, in Unix milliseconds; 0 if unknown.
+    pub time_ms: u64,
+}
+
+/// The revisions whose changes were all visited: those after `from`, up to and including `to`.
+#[derive(Clone, Copy, Debug)]
+pub struct ArchivedPeriod {
+    pub from: u64,
+    /// The time of `from` in Unix milliseconds.
+    pub from_ms: u64,
+    pub to: u64,
 }

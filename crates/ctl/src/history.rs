@@ -1,12 +1,126 @@
-//! `mmapctl history --prefix`, and the column that says who made a change.
+//! `mmapctl history`: the changes of a key or a prefix, and who made them.
 
+mod archived;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use clap::Args;
 use serde_json::json;
 
-use super::{Failure, Output, show};
-use client::{Client, PastRevision, Reason};
+use super::archives::FromArchive;
+use super::past::{When, only, parse_at};
+use super::{ArchiveReader, Common, Failure, Output, advice, show};
+use client::{ChangeKind, Client, DatedHistory, PastRevision, Reason, RevisionPage};
 
-/// The number of revisions without `--limit`, as for one key.
+/// The number of changes without `--limit`.
 const LIMIT: u64 = 100;
+
+/// Show the changes of a key or a prefix, and who made them.
+#[derive(Args, Debug)]
+pub struct History {
+    /// The key, or the prefix with --prefix.
+    key: OsString,
+    /// List the changes of all keys with this prefix, one line per revision.
+    #[arg(long)]
+    prefix: bool,
+    /// Print at most this many changes; 100 by default.
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Print only changes before this revision.
+    #[arg(long, value_name = "N")]
+    before: Option<u64>,
+    /// Print only changes up to this time, such as "2026-12-26 14:05" (local) or 10m (ago).
+    #[arg(long, value_name = "TIME", value_parser = parse_at, conflicts_with = "before")]
+    at: Option<u64>,
+    #[command(flatten)]
+    archive: FromArchive,
+}
+
+impl History {
+    pub(super) fn asks_a_cluster(&self) -> bool {
+        self.archive.url.is_none()
+    }
+
+    /// Prints the changes, newest first.
+    pub(super) async fn run(
+        &self,
+        common: &Common,
+        reader: &dyn ArchiveReader,
+    ) -> Result<(), Failure> {
+        if let Some(url) = &self.archive.url {
+            return archived::list(self, url, reader, common.output).await;
+        }
+        let when = When { revision: self.before.map(|it| it.saturating_sub(1)), at: self.at };
+        advice::or_archive(self.list(common).await, common, when).await
+    }
+
+    async fn list(&self, common: &Common) -> Result<(), Failure> {
+        let (client, key) = (common.client()?, self.key.as_bytes());
+        let scope = if self.prefix { client.list().prefix(key) } else { only(&client, key) };
+        let last = When { revision: None, at: self.at }.resolve(scope).await?;
+        let before = self.before.or(last.map(|revision| revision + 1));
+        let limit = self.limit.unwrap_or(LIMIT);
+        let (next_before, oldest, since) = if self.prefix {
+            let (page, since) = revisions(&client, key, limit, before).await?;
+            print_revisions(&page, since.as_deref(), common.output)?;
+            (page.next_before, page.oldest_revision, since)
+        } else {
+            let mut request = client.history(key).limit(limit);
+            if let Some(before) = before {
+                request = request.before(before);
+            }
+            let past = request.dated().await.map_err(Failure::of_read)?;
+            print_versions(&past, common.output)?;
+            (past.history.next_before, past.history.oldest_revision, past.complete_since)
+        };
+        let end = (oldest > 0).then(|| {
+            let since = since
+                .map(|time| format!(", and is complete since {}", show::text(time.as_bytes())));
+            format!(
+                "the history begins after revision {oldest}{}; --from URL reads older changes from \
+                 continuous backups",
+                since.unwrap_or_default()
+            )
+        });
+        print_end(next_before, end, common.output);
+        Ok(())
+    }
+}
+
+/// Up to `limit` revisions that changed keys with a prefix, and since when the history is complete.
+async fn revisions(
+    client: &Client,
+    prefix: &[u8],
+    limit: u64,
+    before: Option<u64>,
+) -> Result<(RevisionPage, Option<String>), Failure> {
+    let read = async |before: Option<u64>, limit: u64| {
+        let mut request = client.revisions(prefix).limit(limit);
+        if let Some(before) = before {
+            request = request.before(before);
+        }
+        request.dated().await.map_err(Failure::of_read)
+    };
+    let mut all = read(before, limit).await?;
+    while all.page.next_before.is_some() && (all.page.items.len() as u64) < limit {
+        let mut next = read(all.page.next_before, limit - all.page.items.len() as u64).await?;
+        all.page.items.append(&mut next.page.items);
+        all.page.next_before = next.page.next_before;
+        all.page.oldest_revision = next.page.oldest_revision;
+        all.complete_since = next.complete_since;
+    }
+    Ok((all.page, all.complete_since))
+}
+
+/// Says why the table ends where it does. JSON has fields for that.
+fn print_end(next_before: Option<u64>, end_of_history: Option<String>, output: Output) {
+    let more =
+        next_before.map(|it| format!("there are older changes; continue with --before {it}"));
+    if let Some(text) = more.or(end_of_history).filter(|_| output != Output::Json) {
+        show::aside(&text);
+    }
+}
 
 /// The cell of the column `BY`. Parentheses set a cause apart from a name.
 pub(super) fn author(by: Option<&str>, reason: Option<Reason>) -> String {
@@ -17,47 +131,46 @@ pub(super) fn author(by: Option<&str>, reason: Option<Reason>) -> String {
     }
 }
 
-/// Prints the revisions that changed keys with a prefix, newest first.
-pub(super) async fn list(
-    client: &Client,
-    prefix: &[u8],
-    limit: Option<u64>,
-    before: Option<u64>,
+fn print_versions(past: &DatedHistory, output: Output) -> Result<(), Failure> {
+    if output == Output::Json {
+        return show::json(past);
+    }
+    let row = |(nth, change): (usize, &client::Change)| {
+        vec![
+            change.revision.to_string(),
+            if change.kind == ChangeKind::Put { "put" } else { "delete" }.to_owned(),
+            show::maybe(change.version),
+            show::short(&change.value),
+            show::maybe(past.times[nth].as_ref()),
+            author(past.by[nth].as_deref(), Some(change.reason)),
+        ]
+    };
+    let rows: Vec<_> = past.history.changes.iter().enumerate().map(row).collect();
+    show::table(&["REVISION", "CHANGE", "VERSION", "VALUE", "TIME", "BY"], &rows)
+}
+
+fn print_revisions(
+    page: &RevisionPage,
+    complete_since: Option<&str>,
     output: Output,
 ) -> Result<(), Failure> {
-    let limit = limit.unwrap_or(LIMIT);
-    let read = async |before: Option<u64>, limit: u64| {
-        let mut request = client.revisions(prefix).limit(limit);
-        if let Some(before) = before {
-            request = request.before(before);
-        }
-        request.await.map_err(Failure::of_read)
-    };
-    let mut all = read(before, limit).await?;
-    while all.next_before.is_some() && (all.items.len() as u64) < limit {
-        let page = read(all.next_before, limit - all.items.len() as u64).await?;
-        all.items.extend(page.items);
-        all.next_before = page.next_before;
-        all.oldest_revision = page.oldest_revision;
-    }
     if output == Output::Json {
         let mut object = json!({
-            "revision": all.revision, "oldest_revision": all.oldest_revision, "changes": all.items,
+            "revision": page.revision, "oldest_revision": page.oldest_revision, "changes": page.items,
         });
-        if let Some(before) = all.next_before {
+        if let Some(before) = page.next_before {
             object["next_before"] = before.into();
+        }
+        if let Some(since) = complete_since {
+            object["complete_since"] = since.into();
         }
         return show::json(&object);
     }
-    let rows: Vec<_> = all.items.iter().map(row).collect();
-    show::table(&["REVISION", "CHANGE", "KEYS", "TIME", "BY"], &rows)?;
-    if let Some(before) = all.next_before {
-        show::aside(&format!("there are older changes; continue with --before {before}"));
-    }
-    Ok(())
+    let rows: Vec<_> = page.items.iter().map(revision_row).collect();
+    show::table(&["REVISION", "CHANGE", "KEYS", "TIME", "BY"], &rows)
 }
 
-fn row(item: &PastRevision) -> Vec<String> {
+fn revision_row(item: &PastRevision) -> Vec<String> {
     let change = match (item.puts, item.deletes) {
         (1, 0) => "put".into(),
         (0, 1) => "delete".into(),

@@ -1,4 +1,4 @@
-//! The commands `get`, `put`, `del`, `touch` and `history` of `mmapctl`.
+//! The commands `get`, `put` and `touch` of `mmapctl`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
@@ -10,13 +10,12 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-use super::changes;
 use super::endpoints::parse_time;
 use super::lists::Ls;
 use super::past::{When, only};
 use super::show;
 use super::{Common, Failure, Output};
-use client::{ChangeKind, Client, Consistency};
+use client::{Client, Consistency};
 
 /// The consistency of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -226,70 +225,6 @@ impl Put {
     }
 }
 
-/// Delete a key, a prefix or a range.
-#[derive(Args, Debug)]
-#[group(id = "what", required = true, multiple = true, args = ["key", "prefix", "range", "all"])]
-pub struct Del {
-    /// The key.
-    #[arg(conflicts_with_all = ["range", "all"])]
-    key: Option<OsString>,
-    /// Delete all keys with this prefix, given before or after the option.
-    #[arg(long, num_args = 0..=1, conflicts_with_all = ["range", "all"])]
-    #[expect(clippy::option_option, reason = "the option, and its value")]
-    prefix: Option<Option<OsString>>,
-    /// Delete all keys from START up to, but not including, END.
-    #[arg(long, num_args = 2, value_names = ["START", "END"], conflicts_with = "all")]
-    range: Option<Vec<OsString>>,
-    /// Delete all keys.
-    #[arg(long)]
-    all: bool,
-    /// Delete the key only if it was last modified at this revision.
-    #[arg(long, value_name = "N", requires = "key", conflicts_with = "prefix")]
-    if_revision: Option<u64>,
-    #[command(flatten)]
-    fence: Fence,
-}
-
-impl Del {
-    /// Prints how many keys were deleted.
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let client = self.fence.client(common)?;
-        let prefix = match (&self.prefix, &self.key) {
-            (Some(Some(prefix)), None) | (Some(None), Some(prefix)) => Some(prefix),
-            (Some(Some(_)), Some(_)) => {
-                return Err(Failure::usage("give a key or --prefix, not both"));
-            }
-            (Some(None), None) => return Err(Failure::usage("--prefix requires a value")),
-            (None, _) => None,
-        };
-        let done = if let Some(key) = self.key.as_ref().filter(|_| prefix.is_none()) {
-            let mut delete = client.delete(key.as_bytes());
-            if let Some(revision) = self.if_revision {
-                delete = delete.if_revision(revision);
-            }
-            let done = delete.await?;
-            if done.deleted == 0 {
-                return Err(no_key(key.as_bytes()));
-            }
-            done
-        } else if let Some(prefix) = prefix {
-            if prefix.is_empty() {
-                return Err(Failure::usage(
-                    "the empty prefix matches every key: pass --all to confirm",
-                ));
-            }
-            client.delete_prefix(prefix.as_bytes()).await?
-        } else if let Some([start, end]) = self.range.as_deref() {
-            client.delete_range(start.as_bytes(), end.as_bytes()).await?
-        } else {
-            client.delete_all().await?
-        };
-        show::either(common.output, &done, || {
-            format!("{} removed, revision {}", done.deleted, done.revision)
-        })
-    }
-}
-
 /// Change a key's time to live.
 #[derive(Args, Debug)]
 pub struct Touch {
@@ -308,60 +243,5 @@ impl Touch {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let done = common.client()?.touch(self.key.as_bytes(), self.ttl).await?;
         show::either(common.output, &done, || format!("time to live {}", show::duration(done.ttl)))
-    }
-}
-
-/// Show the changes of a key or a prefix, and who made them.
-#[derive(Args, Debug)]
-pub struct History {
-    /// The key, or the prefix with --prefix.
-    key: OsString,
-    /// List the changes of all keys with this prefix, one line per revision.
-    #[arg(long)]
-    prefix: bool,
-    /// Print at most this many changes; 100 by default.
-    #[arg(long, value_name = "N")]
-    limit: Option<u64>,
-    /// Print only changes before this revision.
-    #[arg(long, value_name = "N")]
-    before: Option<u64>,
-    /// Print only changes up to this time, such as "2026-12-26 14:05" (local) or 10m (ago).
-    #[arg(long, value_name = "TIME", value_parser = super::past::parse_at, conflicts_with = "before")]
-    at: Option<u64>,
-}
-
-impl History {
-    /// Prints the changes of a key, newest first.
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let (client, key) = (common.client()?, self.key.as_bytes());
-        let scope = if self.prefix { client.list().prefix(key) } else { only(&client, key) };
-        let last = When { revision: None, at: self.at }.resolve(scope).await?;
-        let before = self.before.or(last.map(|revision| revision + 1));
-        if self.prefix {
-            return changes::list(&client, key, self.limit, before, common.output).await;
-        }
-        let mut past = client.history(key);
-        if let Some(limit) = self.limit {
-            past = past.limit(limit);
-        }
-        if let Some(before) = before {
-            past = past.before(before);
-        }
-        let past = past.dated().await.map_err(Failure::of_read)?;
-        if common.output == Output::Json {
-            return show::json(&past);
-        }
-        let row = |(nth, change): (usize, &client::Change)| {
-            vec![
-                change.revision.to_string(),
-                if change.kind == ChangeKind::Put { "put" } else { "delete" }.to_owned(),
-                show::maybe(change.version),
-                show::short(&change.value),
-                show::maybe(past.times[nth].as_ref()),
-                changes::author(past.by[nth].as_deref(), Some(change.reason)),
-            ]
-        };
-        let rows: Vec<_> = past.history.changes.iter().enumerate().map(row).collect();
-        show::table(&["REVISION", "CHANGE", "VERSION", "VALUE", "TIME", "BY"], &rows)
     }
 }

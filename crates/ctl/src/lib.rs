@@ -4,18 +4,20 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
+mod advice;
 mod apply;
 mod archives;
 mod backups;
 mod bench;
 mod bootstrap;
 mod certificates;
-mod changes;
 mod cluster;
 mod contexts;
 mod copy;
 mod credentials;
 mod debug;
+mod delete;
+mod diff;
 mod edit;
 mod endpoints;
 mod enrollment;
@@ -23,6 +25,7 @@ mod events;
 mod exit;
 mod folder;
 mod health;
+mod history;
 mod hold;
 mod key_file;
 mod keys;
@@ -42,6 +45,7 @@ mod status;
 mod sync;
 mod torture;
 mod txn;
+mod undo;
 mod usage;
 mod whoami;
 
@@ -52,7 +56,10 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use api::text::read_text;
 use api::{COMMIT, VERSION, node_url};
-pub use archives::{ArchiveQuery, ArchiveReader, ArchivedKeys, VerifiedPoint, VerifyQuery};
+pub use archives::{
+    ArchiveQuery, ArchiveReader, ArchivedChange, ArchivedKeys, ArchivedPeriod, ArchivedVersion,
+    ChangeVisitor, VerifiedPoint, VerifyQuery,
+};
 use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
@@ -230,7 +237,7 @@ pub enum Command {
     Edit(edit::Edit),
     /// Delete a key, a prefix or a range.
     #[command(visible_alias = "delete", alias = "rm")]
-    Del(keys::Del),
+    Del(delete::Del),
     /// List keys.
     #[command(visible_alias = "list")]
     Ls(lists::Ls),
@@ -243,11 +250,13 @@ pub enum Command {
     /// Change a key's time to live.
     Touch(keys::Touch),
     /// Show the changes of a key or a prefix, and who made them.
-    History(keys::History),
+    History(history::History),
     /// Show the keys that changed since an earlier time or revision.
-    Diff(past::Diff),
+    Diff(diff::Diff),
     /// Restore a key or a prefix to an earlier time or revision.
     Revert(revert::Revert),
+    /// Reverse the changes of one revision, and keep later ones.
+    Undo(undo::Undo),
     /// Copy a key or a prefix.
     Cp(copy::Transfer),
     /// Rename a key or a prefix.
@@ -351,9 +360,8 @@ impl Command {
             | Self::Watch(_)
             | Self::Txn(_)
             | Self::Touch(_)
-            | Self::History(_)
             | Self::Revert(_)
-            | Self::Diff(_)
+            | Self::Undo(_)
             | Self::Cp(_)
             | Self::Mv(_)
             | Self::Apply(_)
@@ -378,6 +386,8 @@ impl Command {
             | Self::Log(_)
             | Self::Bench(_)
             | Self::Debug(_) => true,
+            Self::History(it) => it.asks_a_cluster(),
+            Self::Diff(it) => it.asks_a_cluster(),
             Self::Torture(it) => it.asks_a_cluster(),
             Self::Backups(it) => it.asks_a_cluster(),
             // `status` shows each endpoint separately, and reports several clusters itself.
@@ -430,9 +440,10 @@ impl Command {
             Self::Watch(it) => it.run(any).await,
             Self::Txn(it) => it.run(any).await,
             Self::Touch(it) => it.run(any).await,
-            Self::History(it) => it.run(any).await,
+            Self::History(it) => it.run(any, reader).await,
             Self::Revert(it) => it.run(any, reader).await,
-            Self::Diff(it) => it.run(any).await,
+            Self::Undo(it) => it.run(any, reader).await,
+            Self::Diff(it) => it.run(any, reader).await,
             Self::Cp(it) => it.copy(any).await,
             Self::Mv(it) => it.rename(any).await,
             Self::Apply(it) => it.run(any).await,

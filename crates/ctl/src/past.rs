@@ -1,13 +1,10 @@
-//! The option `--at`, and `mmapctl diff`.
-
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
+//! The options `--at` and `--revision`.
 
 use clap::Args;
 
-use super::{Common, Failure, Output, changes, show};
+use super::{Failure, show};
 use api::moment;
-use client::{Client, Difference, Entry, List};
+use client::{Client, List};
 
 /// Parses the option `--at` of any command, and prints a warning if the time is in the future.
 ///
@@ -20,9 +17,6 @@ pub fn parse_at(text: &str) -> Result<u64, String> {
     }
     Ok(ms)
 }
-
-/// How many rows are collected before the widths of the columns are set.
-const ROWS: usize = 1000;
 
 /// An earlier state of the store.
 #[derive(Args, Clone, Copy, Debug)]
@@ -56,55 +50,4 @@ impl When {
 /// A listing of one key.
 pub(super) fn only(client: &Client, key: &[u8]) -> List {
     client.list().range(key, [key, b"\0"].concat())
-}
-
-/// Show the keys that changed since an earlier time or revision.
-#[derive(Args, Debug)]
-pub struct Diff {
-    /// Compare only keys with this prefix; without it, all keys.
-    prefix: Option<OsString>,
-    /// Accepted as in `revert`; the argument is always a prefix.
-    #[arg(long = "prefix", requires = "prefix")]
-    _is_prefix: bool,
-    #[command(flatten)]
-    when: When,
-    /// Compare with this revision instead of the newest.
-    #[arg(long, value_name = "N")]
-    to: Option<u64>,
-}
-
-impl Diff {
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let (client, prefix) =
-            (common.client()?, self.prefix.as_deref().unwrap_or_default().as_bytes());
-        let from = self.when.require(client.list().prefix(prefix)).await?;
-        let mut diff = client.diff(prefix, from, self.to);
-        let (mut table, mut rows) =
-            (show::Table::new(&["CHANGE", "KEY", "BEFORE", "AFTER", "BY"]), Vec::new());
-        while !show::gone()
-            && let Some(found) = diff.next_attributed().await.map_err(Failure::of_read)?
-        {
-            let Difference { from, to } = &found.difference;
-            let (change, key) = match (from, to) {
-                (Some(_), Some(entry)) => ("changed", &entry.key),
-                (None, Some(entry)) => ("created", &entry.key),
-                (Some(entry), None) => ("deleted", &entry.key),
-                (None, None) => continue,
-            };
-            let value =
-                |side: &Option<Entry>| show::maybe(side.as_ref().map(|it| show::short(&it.value)));
-            match common.output {
-                Output::Json => show::json(&found)?,
-                Output::Raw => show::bytes(&[key, &b"\n"[..]].concat())?,
-                Output::Table => {
-                    let by = changes::author(found.by.as_deref(), found.reason);
-                    rows.push(vec![change.into(), show::text(key), value(from), value(to), by]);
-                }
-            }
-            if rows.len() == ROWS {
-                table.rows(&std::mem::take(&mut rows))?;
-            }
-        }
-        if common.output == Output::Table { table.rows(&rows) } else { Ok(()) }
-    }
 }

@@ -1,4 +1,4 @@
-//! The changes that `revert`, `cp`, `mv` and `apply` show and then apply. Each is conditional on
+//! The changes that `revert`, `undo`, `cp`, `mv` and `apply` show and then apply. Each is conditional on
 //! the revision at which its key was read, so a concurrent write is never overwritten.
 
 use std::collections::BTreeSet;
@@ -282,7 +282,12 @@ impl Plan {
     }
 }
 
-fn print(output: Output, action: &str, key: &[u8], reason: Option<&str>) -> Result<(), Failure> {
+pub(super) fn print(
+    output: Output,
+    action: &str,
+    key: &[u8],
+    reason: Option<&str>,
+) -> Result<(), Failure> {
     let (text, key_b64) = encode_key(key);
     let line = json!({"action": action, "key": text, "key_b64": key_b64, "reason": reason});
     let reason = reason.map(|why| format!(" ({why})")).unwrap_or_default();

@@ -1,20 +1,18 @@
 //! `mmapctl revert`: writes earlier values back, from the history or from an archive.
 
-mod advice;
-
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 
+use super::archives::FromArchive;
 use super::keys::no_key;
 use super::past::{When, only};
 use super::plan::{Apply, Change, Plan, Totals, same_content};
-use super::{ArchiveQuery, ArchiveReader, ArchivedKeys, Common, Failure};
-use client::{Client, Difference, Entry};
+use super::{ArchiveQuery, ArchiveReader, ArchivedKeys, Common, Failure, advice, show};
+use client::{ChangeKind, Client, Difference, Entry};
 use keyrange::KeyRange;
 
 /// A past value whose time to live has run out is reported with at most this much left.
@@ -36,17 +34,13 @@ pub struct Revert {
     only_missing: bool,
     #[command(flatten)]
     when: When,
-    /// Read the old values from this archive of continuous backups instead of the history.
-    #[arg(long, value_name = "URL")]
-    from: Option<String>,
-    /// The private age key file of an encrypted archive.
-    #[arg(long, value_name = "FILE", requires = "from")]
-    identity: Option<PathBuf>,
+    #[command(flatten)]
+    archive: FromArchive,
     #[command(flatten)]
     apply: Apply,
 }
 
-fn unread(error: client::Error) -> Failure {
+pub(super) fn unread(error: client::Error) -> Failure {
     Failure::of_read(error).more("nothing was changed")
 }
 
@@ -56,13 +50,7 @@ impl Revert {
         common: &Common,
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
-        let Err(failure) = self.revert(common, reader).await else { return Ok(()) };
-        Err(match failure.oldest_revision() {
-            Some(oldest) if self.from.is_none() => {
-                failure.more(&advice::use_archive(&common.client()?, self.when, oldest).await)
-            }
-            _ => failure,
-        })
+        advice::or_archive(self.revert(common, reader).await, common, self.when).await
     }
 
     async fn revert(&self, common: &Common, reader: &dyn ArchiveReader) -> Result<(), Failure> {
@@ -84,8 +72,18 @@ impl Revert {
     }
 
     fn archive_query(&self, range: KeyRange) -> ArchiveQuery {
-        let When { revision, at } = self.when;
-        ArchiveQuery { identity: self.identity.clone(), revision, at, range }
+        self.archive.query(self.when.revision, self.when.at, range)
+    }
+
+    /// Points out `undo` if `--revision` names a deletion, which `revert` would not reverse.
+    fn mention_undo(&self, is_deletion: bool) {
+        if let Some(revision) = self.when.revision.filter(|_| is_deletion) {
+            show::aside(&format!(
+                "revision {revision} is a deletion, and `revert` restores the state after it. To \
+                 bring the deleted keys back, run:\n  {}",
+                advice::undo_command(revision, Some(&self.archive))
+            ));
+        }
     }
 
     /// The selected revision, and the keys that differ between then and now.
@@ -96,7 +94,7 @@ impl Revert {
         prefix: &[u8],
     ) -> Result<(u64, Vec<Difference>), Failure> {
         let (list, mut found) = (client.list().prefix(prefix), Vec::new());
-        let Some(url) = &self.from else {
+        let Some(url) = &self.archive.url else {
             let revision = self.when.require(list).await?;
             if revision == 0 {
                 return Err(Failure::usage(
@@ -107,12 +105,19 @@ impl Revert {
             while let Some(difference) = diff.next().await.map_err(unread)? {
                 found.push(difference);
             }
+            if self.when.revision.is_some() {
+                let last = client.revisions(prefix).before(revision + 1).limit(1);
+                let last = last.await.map_err(unread)?.items;
+                self.mention_undo(last.iter().any(|it| it.revision == revision && it.deletes > 0));
+            }
             return Ok((revision, found));
         };
         // Read these first, so that writes during the download count as concurrent.
         let current = list.all().await.map_err(unread)?;
         let query = self.archive_query(KeyRange::prefix(prefix));
-        let ArchivedKeys { revision, keys: mut old } = reader.read_keys(url, query).await?;
+        let ArchivedKeys { revision, keys: mut old, deletes } =
+            reader.read_keys(url, query).await?;
+        self.mention_undo(deletes > 0);
         for entry in current {
             let from = old.remove(&entry.key);
             if !from.as_ref().is_some_and(|old| same_content(old, &entry)) {
@@ -132,13 +137,21 @@ impl Revert {
         key: &[u8],
     ) -> Result<(), Failure> {
         let current = client.get(key).await.map_err(unread)?;
-        let (revision, old) = if let Some(url) = &self.from {
+        let (revision, old) = if let Some(url) = &self.archive.url {
             let query = self.archive_query(KeyRange::key(key));
             let mut old = reader.read_keys(url, query).await?;
+            self.mention_undo(old.deletes > 0);
             (old.revision, old.keys.remove(key))
         } else {
             let revision = self.when.require(only(client, key)).await?;
-            (revision, client.get(key).at_revision(revision).await.map_err(unread)?)
+            let old = client.get(key).at_revision(revision).await.map_err(unread)?;
+            if old.is_none() {
+                let last = client.history(key).before(revision + 1).limit(1).await;
+                let is_deletion =
+                    |it: &client::Change| (it.revision, it.kind) == (revision, ChangeKind::Delete);
+                self.mention_undo(last.is_ok_and(|last| last.changes.iter().any(is_deletion)));
+            }
+            (revision, old)
         };
         let Some(old) = old else {
             return Err(no_key(key)
@@ -175,7 +188,7 @@ impl Revert {
 
 /// Undoes each difference, unless the old value would have expired by now. With `only_missing`,
 /// undoes only deletions.
-async fn plan(
+pub(super) async fn plan(
     client: &Client,
     differences: Vec<Difference>,
     only_missing: bool,

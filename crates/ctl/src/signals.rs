@@ -44,6 +44,11 @@ impl Signals {
             _ = self.quit.recv() => Signal::QUIT,
         }
     }
+
+    /// Lets the next signal end the process again, for a command that has nothing left to clean up.
+    pub fn exit_on_next(mut self) {
+        tokio::spawn(async move { std::process::exit(128 + self.next().await.as_raw()) });
+    }
 }
 
 /// Whether SIGHUP is ignored. Calling `sigaction` would need `unsafe`.

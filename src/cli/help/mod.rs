@@ -21,7 +21,7 @@ const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}{after-help
 const GROUPS: [(&str, &str); 12] = [
     ("Setup", "init join move etcd playground login context"),
     ("Keys", "get put edit del ls watch txn touch cp mv"),
-    ("History", "history diff revert"),
+    ("History", "history diff undo revert"),
     ("Leases and locks", "lease lock"),
     ("Files", "load apply sync"),
     ("Monitoring", "health events status top du log debug"),

@@ -26,7 +26,7 @@ fn rows(table: &str) -> Vec<String> {
 }
 
 /// What `mmapctl` prints to a pseudoterminal, which util-linux's `script` provides.
-fn on_terminal(ctl: &Ctl, args: &str) -> String {
+pub(super) fn on_terminal(ctl: &Ctl, args: &str) -> String {
     let output = Command::new("script")
         .args(["-qec", &format!("\"$PROGRAM\" {args}"), "/dev/null"])
         .envs([("PROGRAM", env!("CARGO_BIN_EXE_mmapctl")), ("SHELL", "/bin/sh"), ("NO_COLOR", "1")])

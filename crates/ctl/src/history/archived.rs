@@ -1,0 +1,217 @@
+//! `mmapctl history --from`. An archive is read from its oldest change on, so only the newest rows
+//! so far are kept in memory.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+
+use super::{History, LIMIT, print_end, print_revisions, print_versions};
+use crate::{ArchiveReader, ArchivedChange, ArchivedVersion, Failure, Output, show};
+use api::encoding::encode_key;
+use api::moment::{self, format_time};
+use client::{Change, ChangeKind, DatedHistory, Entry, PastRevision, Reason, RevisionPage};
+use keyrange::KeyRange;
+
+/// The most bytes of values that one command lists. `--before` continues.
+const VALUE_BYTES: usize = 64 << 20;
+
+pub(super) async fn list(
+    options: &History,
+    url: &str,
+    reader: &dyn ArchiveReader,
+    output: Output,
+) -> Result<(), Failure> {
+    if options.limit == Some(0) || options.before == Some(0) {
+        return Err(Failure::usage("--limit and --before must be at least 1"));
+    }
+    if let Some(at) = options.at {
+        show::aside(&format!("reading the changes up to {}", moment::local(at)));
+    }
+    let key = options.key.as_bytes();
+    let range = if options.prefix { KeyRange::prefix(key) } else { KeyRange::key(key) };
+    let limit = usize::try_from(options.limit.unwrap_or(LIMIT)).unwrap_or(usize::MAX);
+    let (mut summaries, mut versions) = (Newest::new(limit), Newest::new(limit));
+    let mut visit = |change: ArchivedChange| {
+        if options.at.is_some_and(|at| change.time_ms > at) {
+            return ControlFlow::Break(());
+        }
+        if options.prefix {
+            summaries.count(change)
+        } else {
+            versions.add(change)
+        }
+        ControlFlow::Continue(())
+    };
+    let (query, to) = (options.archive.query(None, None, range), options.before.map(|it| it - 1));
+    let period = reader.read_changes(url, query, to, &mut visit).await?;
+    let since = moment::utc(period.from_ms);
+    let end = format!("the archive is complete since {since}, after revision {}", period.from);
+    let next_before = if options.prefix {
+        let next_before = summaries.next_before(|it| it.revision);
+        let items = summaries.into_newest_first().map(Summary::finish).collect();
+        let page = RevisionPage {
+            revision: period.to,
+            items,
+            more: next_before.is_some(),
+            next_before,
+            oldest_revision: period.from,
+        };
+        print_revisions(&page, Some(&since), output)?;
+        next_before
+    } else {
+        if versions.rows.is_empty() {
+            return Err(Failure::not_found(format!(
+                "there is no change of {:?}; {end}",
+                show::text(key)
+            )));
+        }
+        let mut past = DatedHistory::default();
+        past.history.revision = period.to;
+        past.history.oldest_revision = period.from;
+        past.history.next_before = versions.next_before(|it| it.change.revision);
+        past.complete_since = Some(since);
+        for Version { change, time_ms, by } in versions.into_newest_first() {
+            past.history.changes.push(change);
+            past.times.push(format_time(time_ms));
+            past.by.push(by);
+        }
+        print_versions(&past, output)?;
+        past.history.next_before
+    };
+    print_end(next_before, Some(end), output);
+    Ok(())
+}
+
+/// The newest rows that fit the limits, oldest first, each with its bytes of values.
+struct Newest<T> {
+    rows: VecDeque<(T, usize)>,
+    limit: usize,
+    bytes: usize,
+    has_older: bool,
+}
+
+impl<T> Newest<T> {
+    fn new(limit: usize) -> Self {
+        Self { rows: VecDeque::new(), limit, bytes: 0, has_older: false }
+    }
+
+    fn push(&mut self, row: T, bytes: usize) {
+        self.bytes += bytes;
+        while (self.rows.len() >= self.limit || self.bytes > VALUE_BYTES)
+            && let Some((_, dropped)) = self.rows.pop_front()
+        {
+            self.bytes -= dropped;
+            self.has_older = true;
+        }
+        self.rows.push_back((row, bytes));
+    }
+
+    fn next_before(&self, revision: impl Fn(&T) -> u64) -> Option<u64> {
+        self.rows.front().filter(|_| self.has_older).map(|(row, _)| revision(row))
+    }
+
+    fn into_newest_first(self) -> impl Iterator<Item = T> {
+        self.rows.into_iter().rev().map(|(row, _)| row)
+    }
+}
+
+/// One change of the key.
+struct Version {
+    change: Change,
+    time_ms: u64,
+    by: Option<String>,
+}
+
+impl Newest<Version> {
+    fn add(&mut self, change: ArchivedChange) {
+        let ArchivedChange { revision, time_ms, reason, by, key, before, after } = change;
+        let prev_revision = before.as_ref().map(|it| it.entry.mod_revision);
+        let listed = self.rows.back().map(|(last, _)| last.change.revision);
+        // The replaced value may be older than the archive. Only its author is unknown then.
+        if let Some(ArchivedVersion { entry, time_ms }) = before.filter(|_| prev_revision != listed)
+        {
+            let change = version(key.clone(), entry.mod_revision, Some(entry));
+            let bytes = change.value.len();
+            self.push(Version { change, time_ms, by: None }, bytes);
+        }
+        let change =
+            Change { prev_revision, reason, ..version(key, revision, after.map(|it| it.entry)) };
+        let bytes = change.value.len();
+        self.push(Version { change, time_ms, by }, bytes);
+    }
+}
+
+/// The change that left the key as `entry`.
+fn version(key: Bytes, revision: u64, entry: Option<Entry>) -> Change {
+    let kind = if entry.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
+    let (version, create_revision) =
+        entry.as_ref().map(|it| (it.version, it.create_revision)).unzip();
+    let (value, content_type) = entry.map(|it| (it.value, it.content_type)).unwrap_or_default();
+    Change {
+        kind,
+        revision,
+        key,
+        value,
+        content_type,
+        version,
+        create_revision,
+        prev: None,
+        prev_revision: None,
+        reason: Reason::Request,
+    }
+}
+
+/// What one revision did to the prefix.
+struct Summary {
+    revision: u64,
+    time_ms: u64,
+    by: Option<String>,
+    puts: u64,
+    deletes: u64,
+    /// The smallest key, and why it changed.
+    first: (Bytes, Reason),
+    last: Bytes,
+}
+
+impl Summary {
+    fn finish(self) -> PastRevision {
+        let Self { revision, time_ms, by, puts, deletes, first: (first, reason), last } = self;
+        let (key, key_b64) = encode_key(&first);
+        let (last_key, last_key_b64) = if last == first { (None, None) } else { encode_key(&last) };
+        let at = format_time(time_ms);
+        PastRevision {
+            revision,
+            at,
+            puts,
+            deletes,
+            key,
+            key_b64,
+            last_key,
+            last_key_b64,
+            reason,
+            by,
+        }
+    }
+}
+
+impl Newest<Summary> {
+    fn count(&mut self, change: ArchivedChange) {
+        let ArchivedChange { revision, time_ms, reason, by, key, after, .. } = change;
+        let (puts, deletes) = (u64::from(after.is_some()), u64::from(after.is_none()));
+        let Some((summary, _)) = self.rows.back_mut().filter(|(it, _)| it.revision == revision)
+        else {
+            let first = (key.clone(), reason);
+            return self
+                .push(Summary { revision, time_ms, by, puts, deletes, first, last: key }, 0);
+        };
+        summary.puts += puts;
+        summary.deletes += deletes;
+        if key < summary.first.0 {
+            summary.first = (key, reason);
+        } else if key > summary.last {
+            summary.last = key;
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! `mmapctl undo`, and how `del` and `revert` lead to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value as Json, json};
+
+use super::authors::on_terminal;
+use super::support::process::{Cluster, Node};
+use super::{Ctl, FAILURE, NOT_FOUND, USAGE, text};
+use crate::accounts::set_tokens;
+use crate::archive::{Fixture, has};
+use testing::Rng;
+
+type State = BTreeMap<String, String>;
+
+const KEYS: [&str; 8] = ["a", "a/1", "a/2", "a/3", "b/1", "b/2", "b/3", "c"];
+
+fn state(ctl: &Ctl) -> State {
+    let field = |entry: &Json, name: &str| entry[name].as_str().unwrap().to_owned();
+    let entries = ctl.json_lines(&["ls", "--values"]);
+    entries.iter().map(|entry| (field(entry, "key"), field(entry, "value"))).collect()
+}
+
+/// Makes a random change to the store and to `model`, and returns the store's revision.
+fn change(rng: &mut Rng, node: &Node, model: &mut State) -> u64 {
+    if rng.below(5) == 0 {
+        let prefix = ["a", "a/", "b/"][rng.index(3)];
+        model.retain(|key, _| !key.starts_with(prefix));
+        let done = node.client().ask("DELETE", &format!("/v1/keys?prefix={prefix}"), &[], b"");
+        return done.unwrap().json()["revision"].as_u64().unwrap();
+    }
+    let keys: BTreeSet<_> = (0..=rng.below(5)).map(|_| KEYS[rng.index(KEYS.len())]).collect();
+    let step = |key: &str| match ["x", "y", "", "delete"][rng.index(4)] {
+        "delete" => {
+            model.remove(key);
+            json!({"delete": {"key": key}})
+        }
+        value => {
+            model.insert(key.into(), value.into());
+            json!({"put": {"key": key, "value": value}})
+        }
+    };
+    let body = json!({"then": keys.into_iter().map(step).collect::<Vec<_>>()}).to_string();
+    let done = node.client().ask("POST", "/v1/txn", &[], body.as_bytes());
+    done.unwrap().json()["revision"].as_u64().unwrap()
+}
+
+#[test]
+fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
+    let it = Fixture::start(1, "[limits]\nlist_items = 3");
+    let (ctl, mut rng) = (Ctl::of(&it.cluster), Rng::new(88));
+    let mut model = State::new();
+    // The state before and after each revision.
+    let mut revisions = Vec::<(u64, State, State)>::new();
+    let mut seen = BTreeSet::new();
+    for step in 0..120 {
+        let start = model.clone();
+        if revisions.is_empty() || rng.below(2) == 0 {
+            let revision = change(&mut rng, it.node(), &mut model);
+            revisions.extend((start != model).then(|| (revision, start, model.clone())));
+            continue;
+        }
+        let (revision, before, after) = revisions.iter().rev().cycle().nth(rng.index(6)).unwrap();
+        let prefix = if rng.below(4) == 0 { "a/" } else { "" };
+        let mut expected = BTreeSet::new();
+        let changed = |key: &&str| key.starts_with(prefix) && before.get(*key) != after.get(*key);
+        for key in KEYS.into_iter().filter(changed) {
+            let action = match (before.get(key), start.get(key)) {
+                (old, now) if old == now => continue,
+                (_, now) if now != after.get(key) => "skip",
+                (None, _) => "delete",
+                (_, None) => "create",
+                _ => "update",
+            };
+            if action != "skip" {
+                model.remove(key);
+                model.extend(before.get(key).map(|old| (key.to_owned(), old.clone())));
+            }
+            expected.insert((action.to_owned(), key.to_owned()));
+        }
+
+        let number = revision.to_string();
+        let mut args = vec!["undo", &number];
+        args.extend(["--prefix", prefix].into_iter().filter(|_| !prefix.is_empty()));
+        let from_archive = rng.below(3) == 0;
+        if from_archive {
+            it.archived(*revision);
+            args.extend(["--from", &it.url]);
+        }
+        if !KEYS.iter().any(changed) {
+            assert_eq!(ctl.fails(&args).0, NOT_FOUND, "step {step}");
+            continue;
+        }
+        let mut lines = ctl.json_lines(&args);
+        let summary = lines.pop().unwrap();
+        let field = |line: &Json, name: &str| line[name].as_str().unwrap().to_owned();
+        let printed = lines.iter().map(|line| (field(line, "action"), field(line, "key")));
+        assert_eq!(printed.collect::<BTreeSet<_>>(), expected, "step {step}: {args:?}");
+        assert_eq!(state(&ctl), model, "step {step}: {args:?}");
+        seen.extend(expected.into_iter().map(|(action, _)| (action, from_archive)));
+        revisions.extend(summary["revision"].as_u64().map(|new| (new, start, model.clone())));
+    }
+    assert_eq!(seen.len(), 8, "each action occurred with each source: {seen:?}");
+}
+
+#[test]
+fn undo_restores_content_types_and_leases_but_nothing_that_has_ended() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let revision = |args: &[&str]| ctl.json(args)["revision"].to_string();
+    for lease in ["7", "8", "9"] {
+        ctl.says(&["lease", "grant", "1h", "--id", lease]);
+        ctl.says(&["put", &format!("app/{lease}"), "x", "--lease", lease]);
+    }
+    ctl.with_input(&["put", "app/\x1b", "--content-type=x/y", "--ttl=1h"], b"\xff");
+    let deletion = revision(&["del", "--prefix", "app/"]);
+    ctl.says(&["lease", "revoke", "7"]);
+    let later = revision(&["put", "app/9", "x", "--lease=8"]);
+    let plan = format!(
+        "create app/\\u{{1b}}\ncreate app/8\nskip app/7 (lease 7 has ended)\n\
+         skip app/9 (changed since, at revision {later})\n"
+    );
+    assert!(ctl.says(&["undo", &deletion, "--dry-run"]).starts_with(&format!("{plan}dry run: ")));
+    assert_eq!(ctl.says(&["ls", "-o=raw"]), "app/9\n");
+    assert!(ctl.says(&["undo", &deletion]).starts_with(&format!("{plan}2 changed at revision ")));
+    let binary = ctl.json(&["get", "app/\x1b"]);
+    assert!(
+        binary["value"] == "/w==" && binary["content_type"] == "x/y" && binary["ttl"].is_string()
+    );
+    assert_eq!(ctl.json(&["get", "app/8"])["lease"], 8);
+    assert!(ctl.says(&["undo", &deletion]).ends_with("nothing to change, 2 skipped\n"));
+
+    for (wrong, code) in [("0", USAGE), ("1", NOT_FOUND), ("99999", FAILURE), ("last", USAGE)] {
+        assert_eq!(ctl.fails(&["undo", wrong]).0, code, "{wrong}");
+    }
+}
+
+#[test]
+fn del_previews_and_prints_an_undo_that_works_for_a_limited_token() {
+    let mut cluster = Cluster::new(1, "[limits]\nlist_items = 2\n");
+    set_tokens(&mut cluster.nodes[0], &["admin", "ann"]);
+    cluster.start_all();
+    let ctl = Ctl::of(&cluster);
+    let says = |line: &str| ctl.says(&line.split(' ').collect::<Vec<_>>());
+    for key in ["app/a", "app/b", "app/c", "other"] {
+        says(&format!("--token=admin put {key} x"));
+    }
+    let all = "app/a\napp/b\napp/c\nother\n";
+    for (selection, listed) in [
+        ("--prefix app/", "delete app/a\ndelete app/b\ndelete app/c\ndry run: 3 to delete\n"),
+        ("--range app/c z", "delete app/c\ndelete other\ndry run: 2 to delete\n"),
+        ("other", "delete other\ndry run: 1 to delete\n"),
+        ("--prefix none/", "dry run: 0 to delete\n"),
+    ] {
+        assert_eq!(says(&format!("--token=admin del --dry-run {selection}")), listed);
+    }
+    assert_eq!(ctl.json_lines(&["--token=admin", "del", "--all", "--dry-run"])[4]["deletes"], 4);
+    assert_eq!(ctl.fails(&["--token=admin", "del", "app/", "--dry-run"]).0, NOT_FOUND);
+    assert_eq!(says("--token=admin ls -o=raw"), all);
+
+    if cfg!(target_os = "linux") {
+        let endpoint = &ctl.endpoints[0];
+        let del = format!("--token ann del --prefix app/ --endpoint={endpoint}");
+        let printed = on_terminal(&ctl, &del);
+        let (_, undo) = printed.trim_end().split_once("to undo: ").expect("a command");
+        assert!(undo.ends_with(&format!(" --token TOKEN --endpoint {endpoint}")), "{undo}");
+        assert!(!on_terminal(&ctl, &del).contains("undo"), "nothing was deleted");
+        let programs = Path::new(env!("CARGO_BIN_EXE_mmapctl")).parent().unwrap();
+        let mut shell = Command::new("/bin/sh");
+        shell.env_clear().env("PATH", programs).args(["-c", &undo.replace("TOKEN", "ann")]);
+        has(&text(&shell.output().unwrap().stdout), "3 created");
+    }
+
+    let piped = ctl.run(&["--token=admin", "del", "--all"]);
+    let printed = text(&piped.stdout);
+    assert!(printed.lines().count() == 1 && piped.stderr.is_empty(), "{piped:?}");
+    let deletion = printed.split_whitespace().last().unwrap();
+    has(&text(&ctl.run(&["--token=ann", "undo", deletion]).stderr), "can read, below \"app/\"");
+    assert_eq!(says("--token=admin ls -o=raw"), "app/a\napp/b\napp/c\n");
+    has(&says(&format!("--token=admin undo {deletion}")), "1 created");
+    assert_eq!(says("--token=admin ls -o=raw"), all);
+}
+
+#[test]
+fn revert_mentions_undo_only_for_the_revision_of_a_deletion() {
+    let it = Fixture::start(1, "");
+    let ctl = Ctl::of(&it.cluster);
+    let put = it.put("app/a", "1");
+    let deletion = ctl.json(&["del", "--prefix", "app/"])["revision"].as_u64().unwrap();
+    let later = it.archived(it.put("other", "1"));
+    for source in [String::new(), format!(" --from {}", it.url)] {
+        for keys in ["app/a", "--prefix app/"] {
+            for revision in [put, deletion, later] {
+                let line = format!("revert {keys} --revision {revision} --dry-run{source}");
+                let said = text(&ctl.run(&line.split(' ').collect::<Vec<_>>()).stderr);
+                let mentions = said.contains(&format!("mmapctl undo {revision}{source}\n"));
+                assert_eq!(mentions, revision == deletion, "{line}: {said}");
+            }
+        }
+    }
+}
