@@ -107,7 +107,7 @@ fn apply_makes_a_prefix_match_a_file() {
     assert_eq!(stored(&ctl, "app"), expected);
 
     for (name, content, cause) in [
-        ("empty.yaml", "", "has no settings"),
+        ("empty.yaml", "", "the file has no settings"),
         ("cut.json", r#"{"db": {"host": "db2"}"#, "truncated"),
         ("part.json", r#"{"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true}"#, "omitted keys"),
         ("ttl.json", r#"{"a":{"value":"1","ttl":"1h"}}"#, "use `load`"),

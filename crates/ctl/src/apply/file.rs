@@ -17,6 +17,10 @@ pub(super) fn read(
     prefix: &[u8],
 ) -> Result<BTreeMap<Vec<u8>, Wanted>, Failure> {
     let file = KeyFile::open(path, Options { format, shape: None, prefix })?;
+    // A failed export leaves an empty file, which must not pass `--check`.
+    if file.summary.keys == 0 {
+        return Err(failure(path, "the file has no settings"));
+    }
     // `--prune` would delete the keys that an incomplete export lacks.
     if let Some(why) = &file.summary.missing {
         return Err(failure(path, why));
