@@ -116,6 +116,12 @@ fn keys_come_and_go() {
     let first = entry["create_revision"].as_u64().expect("a revision").to_string();
     assert_eq!(ctl.says(&["get", "color", "--revision", &first]), "blue");
 
+    for number in ["-1", "-0.5"] {
+        ctl.says(&["put", "number", number, "--ttl=1h"]);
+        assert_eq!(ctl.says(&["get", "number"]), number);
+    }
+    ctl.says(&["del", "number"]);
+
     // Bytes that are no text, in and out.
     let bytes: Vec<u8> = (0..=255).cycle().take(70_000).collect();
     assert!(ctl.with_input(&["put", "bytes", "--content-type", "x/y"], &bytes).status.success());

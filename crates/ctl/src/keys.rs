@@ -127,7 +127,7 @@ pub struct Put {
     /// The key.
     key: OsString,
     /// The value, such as blue or ''; without it, or with -, it is read from standard input.
-    #[arg(conflicts_with = "file")]
+    #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Read the value from this file.
     #[arg(long, value_name = "FILE")]
