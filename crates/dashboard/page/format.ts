@@ -71,5 +71,5 @@ export type HistoryEnd = { oldest_revision?: number | null; complete_since?: str
 export function historyEnd({ oldest_revision, complete_since }: HistoryEnd): string {
   if (!oldest_revision) return "";
   const time = complete_since ? `since ${withDate.format(new Date(complete_since))}, ` : "";
-  return `The history is complete ${time}after revision ${oldest_revision}. Older changes have been discarded.`;
+  return `The history is complete ${time}after revision ${oldest_revision}. For older changes, mmapctl can read continuous backups.`;
 }

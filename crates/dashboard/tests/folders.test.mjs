@@ -143,7 +143,7 @@ scenario("a folder is exported, and imported after a preview", async (open) => {
 });
 
 scenario("an undo reverses one revision, and names and keeps what has changed since", async (open) => {
-  const old = ["back", "changed", "deleted", "gone", "recreated", "retyped", "rewritten"];
+  const old = ["again", "back", "changed", "deleted", "gone", "recreated", "retyped", "rewritten"];
   await change(Object.fromEntries([...old.map((name) => [`app/${name}`, "old"]), ["other/key", "old"]]));
   const [live, ended] = await Promise.all([1, 2].map(() => node.post("/v1/leases", { ttl: "1h" })));
   await node.put(`app/live?lease=${live.id}`, "old");
@@ -152,13 +152,14 @@ scenario("an undo reverses one revision, and names and keeps what has changed si
   await until(() => node.get("app/expired"), null);
   const mistake = await change({
     ...Object.fromEntries([...old, "created", "leased"].map((name) => [`app/${name}`, "bad"])),
-    ...Object.fromEntries(["deleted", "recreated", "live", "ended"].map((name) => [`app/${name}`, null])),
+    ...Object.fromEntries(["again", "deleted", "recreated", "live", "ended"].map((name) => [`app/${name}`, null])),
     "other/key": "bad",
   });
   await node.ask("DELETE", `/v1/leases/${ended.id}`);
   await node.put("app/retyped", "bad", "text/html");
   await node.put(`app/leased?lease=${live.id}`, "bad", (await stored("app/leased")).content_type);
-  const later = { back: "old", changed: "new", gone: null, later: "new", recreated: "new", rewritten: "bad" };
+  await node.put("app/again", "new");
+  const later = { again: null, back: "old", changed: "new", gone: null, later: "new", recreated: "new", rewritten: "bad" };
   await change(Object.fromEntries(Object.entries(later).map(([name, value]) => [`app/${name}`, value])));
 
   const page = await open(node, "keys?folder=app/&tab=changes", as("admin"));
@@ -169,21 +170,22 @@ scenario("an undo reverses one revision, and names and keeps what has changed si
   await shows(page, "dialog", `covers only app/. Revision ${mistake} also changed 1 other key.`);
   await shows(page, "dialog .command", `mmapctl undo ${mistake} --prefix app/`);
   assert.deepEqual(await previewed(page), [
+    "app/againskip: deleted since",
     "app/changedskip: changed since",
     "app/endedskip: its lease has ended",
     "app/goneskip: deleted since",
     "app/leasedskip: changed since",
     "app/recreatedskip: recreated since",
     "app/retypedskip: changed since",
+    "app/rewrittenskip: changed since",
     "app/createddelete",
     "app/deletedcreate",
     "app/livecreate",
-    "app/rewrittenoverwrite",
   ]);
   await inspect(page, "undo");
   await confirm(page, "Undo");
   assert.deepEqual(await contents("app/"), {
-    ...{ back: "old", deleted: "old", live: "old", rewritten: "old" },
+    ...{ back: "old", deleted: "old", live: "old", rewritten: "bad" },
     ...{ changed: "new", later: "new", leased: "bad", recreated: "new", retyped: "bad" },
   });
   assert.equal((await stored("app/live")).lease, live.id);
@@ -192,7 +194,7 @@ scenario("an undo reverses one revision, and names and keeps what has changed si
   await line(page, mistake).getByRole("link").click();
   await shows(page, ".moment", `Revision ${mistake}`);
   await press(page, "Undo this change");
-  await shows(page, "dialog", "There is nothing to undo. Skips 6 keys. The change is already undone for 5 keys.");
+  await shows(page, "dialog", "There is nothing to undo. Skips 8 keys. The change is already undone for 4 keys.");
   await press(page, "Preview the whole revision");
   await shows(page, "dialog h2", `Undo revision ${mistake}?`);
   await confirm(page, "Undo");
@@ -210,10 +212,13 @@ scenario("a key's change is undone with a permission for that key alone, unless 
   await shows(page, "dialog [role=alert]", "Another client has changed a key");
   assert.equal(await node.get("motd"), "racing");
   await confirm(page, "Cancel");
-  await node.json("DELETE", "/v1/keys/motd");
+  const again = await change({ motd: null, elsewhere: "later" });
   await press(line(page, mistake), "Undo this change");
+  await until(() => previewed(page), ["motdskip: deleted since"]);
+  await confirm(page, "Close");
+  await press(line(page, again), "Undo this change");
   await confirm(page, "Undo");
-  assert.deepEqual([await node.get("motd"), await node.get("elsewhere")], ["hello", "kept"]);
+  assert.deepEqual([await node.get("motd"), await node.get("elsewhere")], ["racing", "later"]);
 });
 
 scenario("revisions have no separators, and every end of the history says since when it is complete", async (open) => {

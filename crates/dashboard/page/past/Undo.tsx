@@ -2,10 +2,10 @@
 
 import type { VNode } from "preact";
 import { quote } from "../api/curl";
-import { type Api, explain, statusOf, url } from "../api/http";
+import { type Api, explain, named, statusOf, url } from "../api/http";
 import { current, currentOf, leaseOf } from "../api/keys";
 import { may, mayAll, readLatest } from "../api/session";
-import { type Bytes, showKey, toText } from "../bytes";
+import { type Bytes, keyOf, nameOf, showKey, toText } from "../bytes";
 import { Preview, type Skipped } from "../changes/Preview";
 import { planOf, summary, type Write } from "../changes/writes";
 import { millis, plural } from "../format";
@@ -40,9 +40,39 @@ async function unusableLeases(changes: Difference[]): Promise<Map<string | undef
   return reasons;
 }
 
-async function reverse(changes: Difference[]): Promise<{ writes: Write[]; skipped: Skipped[]; undone: number }> {
+/** Those of the keys that the revision deleted, and that a later one deleted again. They are in key order. */
+async function deletedAgain(keys: Bytes[], revision: number, { name, isKey }: Scope): Promise<Set<Bytes>> {
+  const found = new Set<Bytes>();
+  const [first, last] = [keys[0], keys.at(-1)];
+  if (first === undefined || last === undefined) return found;
+  if (isKey) {
+    const [newest] = (await readLatest<Api["Past"]>(named("history", name, { limit: 1 }))).items;
+    return newest?.revision === revision ? found : found.add(name);
+  }
+  let length = 0;
+  while (length < first.length && first[length] === last[length]) length++;
+  const prefix = first.slice(0, length);
+  for (let after: number | undefined = revision; after; ) {
+    const page: Api["RevisionPage"] = await readLatest(url("/v1/history", { prefix, after, limit: 1000 }));
+    for (const later of page.items) {
+      const end = nameOf(later.last_key, later.last_key_b64) || keyOf(later);
+      if (!later.deletes || keyOf(later) > last || end < first) continue;
+      const between = { from: later.revision - 1, to: later.revision };
+      for (const change of await differences(prefix, between, `mmapctl undo ${revision}`))
+        found.add(keyOfDifference(change));
+    }
+    after = page.more ? page.items.at(-1)?.revision : undefined;
+  }
+  return found;
+}
+
+type Reversal = { writes: Write[]; skipped: Skipped[]; undone: number };
+
+async function reverse(changes: Difference[], revision: number, scope: Scope): Promise<Reversal> {
   const stored = await currentOf(changes.map(keyOfDifference));
   const leases = await unusableLeases(changes);
+  const absent = changes.filter(({ to }) => !to).map(keyOfDifference).filter((key) => !stored.has(key));
+  const again = await deletedAgain(absent, revision, scope);
   const writes: Write[] = [];
   const skipped: Skipped[] = [];
   for (const change of changes) {
@@ -52,8 +82,7 @@ async function reverse(changes: Difference[]): Promise<{ writes: Write[]; skippe
     if (isSame(now, from)) continue;
     let reason = leases.get(leaseOf(from));
     if ((millis(from?.ttl) ?? Infinity) <= EXPIRED_MS) reason = "its TTL has expired";
-    // A key that was registered again with another lease is later work, even with the same value.
-    if (!isSame(now, to) || leaseOf(now) !== leaseOf(to))
+    if (now ? now.mod_revision !== revision : to || again.has(key))
       reason = `${!now ? "deleted" : to ? "changed" : "recreated"} since`;
     if (reason) skipped.push({ key, reason });
     else writes.push({ key, now, next: from });
@@ -100,7 +129,7 @@ function PartNotice({ revision, name, outside }: { revision: number; name: Bytes
 async function undo(revision: number, scope: Scope): Promise<void> {
   try {
     const changes = await changesOf(revision, scope);
-    const { writes, skipped, undone } = await reverse(changes);
+    const { writes, skipped, undone } = await reverse(changes, revision, scope);
     const outside = await countOutside(revision, scope);
     const command = writes.length > 0 && commandFor(revision, scope, outside);
     const plan = planOf(writes, "undo");
