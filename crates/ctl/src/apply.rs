@@ -98,7 +98,7 @@ impl Apply {
             } else if source.is_secret(self.path_of(key)) {
                 "  not shown, because git ignores the file\n".into()
             } else {
-                diff::unified(old, new)
+                diff::unified(old, new, is_directory)
             }
         };
         for (key, wanted, current) in puts {

@@ -83,6 +83,10 @@ impl<'a> KeyFile<'a> {
             if is_silent && bytes.len() <= AMBIGUOUS_MAX && formats::is_ambiguous(&bytes) {
                 show::aside("read the file as an export; --format json makes each field a key");
             }
+            // Released versions load such a file, so this is not an error.
+            if let Some(why) = formats::repeated_name(&bytes) {
+                show::aside(&format!("warning: {}", show::text(why.to_string().as_bytes())));
+            }
             return Ok((Content::Export(file), summary.clone()));
         }
         let bytes = start(&file, FILE_MAX).map_err(unreadable)?;

@@ -3,7 +3,7 @@
 //! A file that reads as an export is one. A file that only resembles an export is a corrupt one, and
 //! must not be loaded as settings with names such as `kvs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::exported::{Refusal, read_exported};
 use serde_json::value::RawValue;
@@ -48,6 +48,15 @@ pub fn is_ambiguous(bytes: &[u8]) -> bool {
                 exports_other_keys(&text, &pairs) == Some(true)
             })
     })
+}
+
+/// Why a valid export that looks like nested JSON is not valid as such: it repeats a name.
+#[must_use]
+pub fn repeated_name(bytes: &[u8]) -> Option<Invalid> {
+    let text = decode(bytes).ok().filter(|text| !resembles_export(text))?;
+    let Fields(fields) = serde_json::from_str(&text).ok()?;
+    let names: BTreeSet<_> = fields.iter().map(|(name, _)| name).collect();
+    (names.len() < fields.len()).then(|| read(Format::Json, bytes).err())?
 }
 
 /// Whether this nested JSON would fail to load as `pairs`, unless its format is given.

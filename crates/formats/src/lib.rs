@@ -21,7 +21,7 @@ use std::fmt;
 use std::path::Path;
 
 use api::text::read_text;
-pub use exports::{is_ambiguous, read_unless_export};
+pub use exports::{is_ambiguous, read_unless_export, repeated_name};
 
 /// The largest file, in bytes.
 pub const FILE_MAX: usize = 16 << 20;
@@ -116,7 +116,8 @@ impl Invalid {
     }
 
     fn set_twice(name: &str, first: usize, second: usize) -> Self {
-        Self(format!("{name:?} is set twice, on line {first} and on line {second}; remove one"))
+        let earlier = if first == second { String::new() } else { format!("on line {first} and ") };
+        Self(format!("{name:?} is set twice, {earlier}on line {second}; remove one"))
     }
 
     fn too_deep(line: usize) -> Self {
