@@ -189,8 +189,14 @@ async fn read_changes(
         }
         Ok(())
     };
-    let ((Replayed { from, to }, _), ()) = tokio::try_join!(replay, receive)?;
-    Ok(ArchivedPeriod { from: from.index, from_ms: from.time_ms, to })
+    let ((Replayed { cluster, from, to }, _), ()) = tokio::try_join!(replay, receive)?;
+    Ok(ArchivedPeriod {
+        cluster: format!("{cluster:032x}").parse()?,
+        from: from.index,
+        from_ms: from.time_ms,
+        to: to.index,
+        to_ms: to.time_ms,
+    })
 }
 
 fn archived_change(change: Change, now_ms: u64) -> ArchivedChange {

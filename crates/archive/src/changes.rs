@@ -16,10 +16,12 @@ use state::{ChangePosition, KeyRange};
 /// A part of the log that was replayed without a gap.
 #[derive(Clone, Copy, Debug)]
 pub struct Replayed {
+    /// The ID of the cluster that wrote the archive.
+    pub cluster: u128,
     /// The state before the first visited change.
     pub from: Point,
     /// The last replayed entry.
-    pub to: u64,
+    pub to: Point,
 }
 
 impl Archive<'_> {
@@ -42,7 +44,8 @@ impl Archive<'_> {
         if let Some(to) = to.filter(|to| *to < from.index) {
             return Err(Error::config(format!("revision {to} is before {from}")));
         }
-        Ok(Replayed { from, to: self.follow(&draft, base, range, to, visit)? })
+        let to = self.follow(&draft, base, range, to, visit)?;
+        Ok(Replayed { cluster: draft.source, from, to })
     }
 
     /// Like [`Self::changes`], from the oldest full backup on. After a gap it reports a warning, and
@@ -59,7 +62,7 @@ impl Archive<'_> {
         let mut replayed: Option<Replayed> = None;
         let mut failure = None;
         for &full in fulls.range(..=to.unwrap_or(u64::MAX)) {
-            if replayed.is_some_and(|it| full <= it.to) {
+            if replayed.is_some_and(|it| full <= it.to.index) {
                 continue;
             }
             let mut draft = self.scratch(file);
@@ -74,13 +77,15 @@ impl Archive<'_> {
                 }
                 base => base?,
             };
-            let from = base.reached.point;
+            let (cluster, from) = (draft.source, base.reached.point);
             match self.follow(&draft, base, range, to, visit) {
                 Err(Error::Gap { fault, reached }) => {
-                    self.warn(format!("{fault}, so changes after {reached} are missing"));
-                    replayed = Some(Replayed { from, to: reached.index });
+                    self.warn(format!(
+                        "{fault}, so the changes from {reached} to the next full backup are missing"
+                    ));
+                    replayed = Some(Replayed { cluster, from, to: reached });
                 }
-                end => return Ok(Replayed { from, to: end? }),
+                end => return Ok(Replayed { cluster, from, to: end? }),
             }
         }
         replayed.ok_or_else(|| failure.unwrap_or_else(|| self.not_covered()))
@@ -94,7 +99,7 @@ impl Archive<'_> {
         range: &KeyRange,
         to: Option<u64>,
         visit: Visitor<'_>,
-    ) -> Result<u64, Error> {
+    ) -> Result<Point, Error> {
         let (from, target) = (reached.point, Target::new(to, None));
         (self.source.report)(Progress::Started(self.listing.log_bytes(from.index, target)));
         let db = draft.open()?;
@@ -108,6 +113,6 @@ impl Archive<'_> {
         };
         let taken = Taken { began_ms: from.time_ms, stored_ms: NEVER, stamp_ms: from.time_ms };
         let replay = Replay::new(db, taken, target, self.source.budget)?.followed_by(follower);
-        Ok(self.replay(&full, replay, target, &mut forks)?.index)
+        self.replay(&full, replay, target, &mut forks)
     }
 }

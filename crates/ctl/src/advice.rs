@@ -1,5 +1,5 @@
 //! Commands that the user can copy: the same command with `--from` if the history is too short, and
-//! the `undo` for a deletion.
+//! the `undo` for a change.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::archives::FromArchive;
 use crate::past::When;
-use crate::{Common, Failure, program, show};
+use crate::{Common, Failure, Output, program, show};
 use api::moment;
 use client::{BackupRange, BackupsBody, Client, url_without_user};
 use files::shell_word;
@@ -39,6 +39,21 @@ pub(super) async fn or_archive(
         return Err(failure);
     };
     Err(failure.more(&use_archive(&common.client()?, when, oldest).await))
+}
+
+/// On a terminal, says how to undo the command's writes, whose revisions are `first` to `last`.
+pub(super) fn offer_undo(output: Output, first: u64, last: u64) -> Result<(), Failure> {
+    if !show::is_for_people(output) {
+        return Ok(());
+    }
+    let command = undo_command(last, None);
+    if first == last {
+        return show::line(&format!("to undo: {command}"));
+    }
+    show::line(&format!(
+        "to undo: {command}\n  and the same for the command's other revisions, back to {first}; \
+         `history --prefix` lists them"
+    ))
 }
 
 /// The command that undoes `revision` on the cluster that the running command has used.

@@ -4,6 +4,7 @@
 //! [`ArchiveReader`], so that this crate depends on neither.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::Running;
-use client::{BackupsBody, Entry, Reason};
+use api::moment;
+use client::{BackupsBody, ClusterId, Entry, Reason};
 use keyrange::KeyRange;
 
 /// The options of the commands that can read an archive instead of the history.
@@ -140,10 +142,21 @@ pub struct ArchivedVersion {
 }
 
 /// The revisions whose changes were all visited: those after `from`, up to and including `to`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ArchivedPeriod {
+    /// The cluster that wrote the archive.
+    pub cluster: ClusterId,
     pub from: u64,
     /// The time of `from` in Unix milliseconds.
     pub from_ms: u64,
     pub to: u64,
+    /// The time of `to` in Unix milliseconds.
+    pub to_ms: u64,
+}
+
+impl fmt::Display for ArchivedPeriod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [from_time, to_time] = [self.from_ms, self.to_ms].map(moment::local);
+        write!(f, "from revision {} ({from_time}) to revision {} ({to_time})", self.from, self.to)
+    }
 }

@@ -1,7 +1,6 @@
 //! `mmapctl del`.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
@@ -89,8 +88,8 @@ impl Del {
             format!("{} removed, revision {}", done.deleted, done.revision)
         })?;
         // If nothing was deleted, the revision is that of somebody else's write.
-        if done.deleted > 0 && common.output == Output::Table && std::io::stdout().is_terminal() {
-            show::line(&format!("to undo: {}", advice::undo_command(done.revision, None)))?;
+        if done.deleted > 0 {
+            advice::offer_undo(common.output, done.revision, done.revision)?;
         }
         Ok(())
     }

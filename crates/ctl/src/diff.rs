@@ -14,7 +14,6 @@ use super::history::author;
 use super::past::When;
 use super::plan::same_content;
 use super::{ArchiveReader, ArchivedChange, Common, Failure, Output, advice, show};
-use api::moment;
 use client::{AttributedDifference, Difference, Entry};
 use keyrange::KeyRange;
 
@@ -60,12 +59,7 @@ impl Diff {
         let query = self.archive.query(self.when.revision, self.when.at, KeyRange::prefix(prefix));
         let period =
             reader.read_changes(url, query, self.to, &mut |it| differences.add(it)).await?;
-        show::aside(&format!(
-            "comparing revision {} ({}) with revision {} of the archive",
-            period.from,
-            moment::local(period.from_ms),
-            period.to
-        ));
+        show::aside(&format!("comparing the archive {period}"));
         let mut printer = Printer::new(common.output);
         differences.finish().try_for_each(|found| printer.print(&found))?;
         printer.finish()

@@ -61,6 +61,7 @@ impl History {
         let last = When { revision: None, at: self.at }.resolve(scope).await?;
         let before = self.before.or(last.map(|revision| revision + 1));
         let limit = self.limit.unwrap_or(LIMIT);
+        let mut older_value = None;
         let (next_before, oldest, since) = if self.prefix {
             let (page, since) = revisions(&client, key, limit, before).await?;
             print_revisions(&page, since.as_deref(), common.output)?;
@@ -72,15 +73,21 @@ impl History {
             }
             let past = request.dated().await.map_err(Failure::of_read)?;
             print_versions(&past, common.output)?;
+            let replacing = past.history.changes.last().filter(|it| it.prev_revision.is_some());
+            older_value = replacing.map(|change| change.revision - 1);
             (past.history.next_before, past.history.oldest_revision, past.complete_since)
         };
         let end = (oldest > 0).then(|| {
             let since = since
                 .map(|time| format!(", and is complete since {}", show::text(time.as_bytes())));
+            let value = older_value.filter(|revision| *revision >= oldest).map(|revision| {
+                format!("`get --revision {revision}` reads the value before these changes, and ")
+            });
             format!(
-                "the history begins after revision {oldest}{}; --from URL reads older changes from \
-                 continuous backups",
-                since.unwrap_or_default()
+                "the history begins after revision {oldest}{}; {}--from URL reads older changes \
+                 from continuous backups",
+                since.unwrap_or_default(),
+                value.unwrap_or_default()
             )
         });
         print_end(next_before, end, common.output);

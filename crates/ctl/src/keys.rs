@@ -1,7 +1,7 @@
 //! The commands `get`, `put` and `touch` of `mmapctl`.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{IsTerminal, Read};
+use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl Get {
         if common.output == Output::Json {
             return show::json(&entry);
         }
-        if common.output == Output::Table && std::io::stdout().is_terminal() {
+        if show::is_for_people(common.output) {
             if std::str::from_utf8(&entry.value).is_err() {
                 let size = show::size(entry.size);
                 return Err(Failure::other(format!(

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
+use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
 use super::key_file::{self, KeyFile, Options};
-use super::{Common, Failure, folder, show};
+use super::{Common, Failure, Output, advice, folder, plan, show};
 use api::exported::{Exported, Shape};
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
 use formats::Format;
@@ -108,9 +109,21 @@ impl Load {
         }
 
         let template = "{msg} {wide_bar} {percent}% {eta}";
-        let bar = show::progress(Some(file.summary.keys), template, "load".into());
+        let lists_keys = self.dry_run && show::is_for_people(common.output);
+        let bar = if lists_keys {
+            ProgressBar::hidden()
+        } else {
+            show::progress(Some(file.summary.keys), template, "load".into())
+        };
         let counts = Counts { flagged: file.summary.flagged, ..Counts::default() };
-        let mut loader = Loader { options: self, client, timeout: common.timeout(), counts };
+        let mut loader = Loader {
+            options: self,
+            client,
+            timeout: common.timeout(),
+            counts,
+            lists_keys,
+            revisions: None,
+        };
         let runtime = Handle::current();
         let loaded = block_in_place(|| {
             let (mut batch, mut size) = (Vec::new(), 0);
@@ -134,7 +147,7 @@ impl Load {
             runtime.block_on(loader.write(batch))
         });
         bar.finish_and_clear();
-        let Loader { counts, .. } = loader;
+        let Loader { counts, revisions, .. } = loader;
         if let Err(failure) = loaded {
             show::aside(&format!("{}; the same command continues", counts.said(self.dry_run)));
             return Err(failure);
@@ -146,6 +159,9 @@ impl Load {
             ));
         }
         show::either(common.output, &counts, || counts.said(self.dry_run))?;
+        if let Some((first, last)) = revisions {
+            advice::offer_undo(common.output, first, last)?;
+        }
         if counts.differing > 0 {
             let why = "keys have different values in the cluster; --overwrite replaces them";
             return Err(Failure::precondition(why));
@@ -213,6 +229,10 @@ struct Loader<'a> {
     /// How long to keep retrying without progress.
     timeout: Duration,
     counts: Counts,
+    /// Whether to print each key that would be written.
+    lists_keys: bool,
+    /// The first and the last revision of the confirmed writes.
+    revisions: Option<(u64, u64)>,
 }
 
 impl Loader<'_> {
@@ -239,6 +259,10 @@ impl Loader<'_> {
                         continue;
                     }
                 };
+                if self.lists_keys {
+                    let action = if matches!(when, If::Absent) { "create" } else { "update" };
+                    plan::print(Output::Table, action, &key.key, None)?;
+                }
                 let mut put = Op::put(&key.key, &key.value).content_type(&key.content_type);
                 if let Some(ttl) = key.ttl {
                     put = put.ttl(ttl);
@@ -261,7 +285,8 @@ impl Loader<'_> {
             let mut refused = None;
             for mut pending in sent {
                 match done.next() {
-                    Some(Done::Put { .. } | Done::Deleted { .. }) => {
+                    Some(Done::Put { revision, .. } | Done::Deleted { revision, .. }) => {
+                        self.revisions.get_or_insert((revision, revision)).1 = revision;
                         self.counts.written += 1;
                         last_success = Instant::now();
                         continue;

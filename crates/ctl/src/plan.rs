@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::keys::Fence;
-use super::{Common, Failure, Output, show};
+use super::{Common, Failure, Output, advice, show};
 use api::encoding::{encode, encode_key};
 use client::{Client, Cmp, Compare, Entry, Op, Txn};
 
@@ -193,7 +193,14 @@ impl Plan {
                 format!("{changes} changed at revisions {first} to {last}, {skipped} skipped")
             }
         };
-        Totals::of(self.steps.iter().flatten()).print(common.output, apply.dry_run, &summary, &text)
+        Totals::of(self.steps.iter().flatten()).print(
+            common.output,
+            apply.dry_run,
+            &summary,
+            &text,
+        )?;
+        let written = revisions.first().zip(revisions.last());
+        written.map_or(Ok(()), |(first, last)| advice::offer_undo(common.output, *first, *last))
     }
 
     /// Returns the revision of each transaction.

@@ -101,6 +101,11 @@ pub fn either(
     if output == Output::Json { json(what) } else { line(&people()) }
 }
 
+/// Whether a person reads standard output, so that it may have lines that scripts do not expect.
+pub(crate) fn is_for_people(output: Output) -> bool {
+    output == Output::Table && io::stdout().is_terminal()
+}
+
 /// May the output contain colours? See <https://no-color.org>.
 pub fn colour() -> bool {
     let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());

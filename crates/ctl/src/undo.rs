@@ -1,8 +1,6 @@
 //! `mmapctl undo`: reverses one revision, and keeps later work.
-//!
-//! A key is restored only if it is still as that revision left it. Contents are compared, not
-//! revisions, so that several changes of one key can be undone from the newest to the oldest.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
@@ -33,6 +31,9 @@ pub struct Undo {
     /// Undo only the changes of keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
+    /// Also undo keys that were written since, if they are again as the revision left them.
+    #[arg(long)]
+    ignore_rewrites: bool,
     #[command(flatten)]
     archive: FromArchive,
     #[command(flatten)]
@@ -45,16 +46,25 @@ impl Undo {
         common: &Common,
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
-        let before = When { revision: Some(self.revision - 1), at: None };
-        advice::or_archive(self.undo(common, reader).await, common, before).await
+        let done = self.undo(common, reader).await;
+        if self.archive.url.is_some() {
+            return done;
+        }
+        advice::or_archive(done, common, When { revision: Some(self.revision - 1), at: None }).await
     }
 
     async fn undo(&self, common: &Common, reader: &dyn ArchiveReader) -> Result<(), Failure> {
         let (client, revision) = (self.apply.fence.client(common)?, self.revision);
         let prefixes = self.prefixes(&client).await?;
-        let changes = self.changes(&client, reader, &prefixes).await?;
+        let needed = format!("cannot compare revision {revision} with revision {}", revision - 1);
+        let changes =
+            self.changes(&client, reader, &prefixes).await.map_err(|it| it.about(&needed))?;
         if changes.is_empty() {
-            let scope = if prefixes[0].is_empty() { "" } else { " below the prefix" };
+            let scope = if prefixes[0].is_empty() {
+                String::new()
+            } else {
+                format!(" below {}", quoted(&prefixes))
+            };
             return Err(Failure::not_found(format!(
                 "revision {revision} changed no value{scope}; `{} history --prefix PREFIX` lists \
                  the revisions",
@@ -62,22 +72,34 @@ impl Undo {
             )));
         }
         let mut current = Vec::new();
+        let mut deleted_again = BTreeMap::new();
         for prefix in &prefixes {
-            let keys: Vec<_> =
-                changes.iter().map(key_of).filter(|it| it.starts_with(prefix)).collect();
+            let own = || changes.iter().filter(|it| key_of(it).starts_with(prefix));
+            let keys: Vec<_> = own().map(key_of).collect();
             current.extend(current_entries(&client, &keys).await.map_err(unread)?);
+            let deleted: Vec<_> = own().filter(|it| it.to.is_none()).map(key_of).collect();
+            deleted_again.extend(last_changes(&client, &deleted, revision).await.map_err(unread)?);
         }
         let (mut to_restore, mut skipped) = (Vec::new(), Vec::new());
         for (change, now) in changes.into_iter().zip(current) {
-            if is_same(now.as_ref(), change.to.as_ref()) {
-                to_restore.push(Difference { from: change.from, to: now });
-            } else if !is_same(now.as_ref(), change.from.as_ref()) {
-                let why = now.map_or_else(
-                    || "deleted since".to_owned(),
-                    |now| format!("changed since, at revision {}", now.mod_revision),
-                );
-                skipped.push((key_of(&change).clone(), why));
+            if is_same(now.as_ref(), change.from.as_ref()) {
+                continue;
             }
+            let key = key_of(&change).clone();
+            let last = now.as_ref().map(|it| it.mod_revision).or(deleted_again.get(&key).copied());
+            let is_as_left = is_same(now.as_ref(), change.to.as_ref());
+            let why = match last.filter(|last| *last != revision) {
+                Some(last) if !is_as_left => format!("changed since, at revision {last}"),
+                None if !is_as_left => "deleted since".to_owned(),
+                Some(last) if !self.ignore_rewrites => {
+                    format!("the same again since revision {last}; --ignore-rewrites undoes it")
+                }
+                Some(_) | None => {
+                    to_restore.push(Difference { from: change.from, to: now });
+                    continue;
+                }
+            };
+            skipped.push((key, why));
         }
         let mut plan = plan(&client, to_restore, false).await?;
         plan.skipped.extend(skipped);
@@ -86,10 +108,11 @@ impl Undo {
 
     /// The prefixes to undo: in order, without overlaps, and at least one.
     async fn prefixes(&self, client: &Client) -> Result<Vec<Bytes>, Failure> {
+        // The response also tells the client the cluster's ID.
+        let rights = client.whoami().await.map_err(unread)?.rights;
         if let Some(prefix) = &self.prefix {
             return Ok(vec![Bytes::copy_from_slice(prefix.as_bytes())]);
         }
-        let rights = client.whoami().await.map_err(unread)?.rights;
         let mut prefixes: Vec<_> = rights.into_iter().filter_map(readable_prefix).collect();
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
@@ -97,8 +120,7 @@ impl Undo {
             // If the caller can read no prefix, the server's error names the missing permission.
             return Ok(vec![Bytes::new()]);
         }
-        let names: Vec<_> = prefixes.iter().map(|it| format!("\"{}\"", show::text(it))).collect();
-        show::aside(&format!("undoing only keys that you can read, below {}", names.join(", ")));
+        show::aside(&format!("undoing only keys that you can read, below {}", quoted(&prefixes)));
         Ok(prefixes)
     }
 
@@ -126,9 +148,21 @@ impl Undo {
             if is_wanted { differences.add(change) } else { ControlFlow::Continue(()) }
         };
         let query = self.archive.query(Some(before), None, KeyRange::ALL);
-        reader.read_changes(url, query, after, &mut visit).await?;
+        let period = reader.read_changes(url, query, after, &mut visit).await?;
+        if let Some(own) = client.cluster_id().filter(|own| !own.continues(&period.cluster)) {
+            return Err(Failure::precondition(format!(
+                "the archive belongs to cluster {}, but the endpoints to the unrelated cluster \
+                 {own}; `revert --from` can copy its values",
+                period.cluster
+            )));
+        }
+        show::aside(&format!("read the archive {period}"));
         Ok(differences.finish().map(|found| found.difference).collect())
     }
+}
+
+fn quoted(prefixes: &[Bytes]) -> String {
+    prefixes.iter().map(|it| format!("\"{}\"", show::text(it))).collect::<Vec<_>>().join(", ")
 }
 
 /// The prefix that a permission allows to read; empty for all keys.
@@ -148,7 +182,6 @@ fn key_of(change: &Difference) -> &Bytes {
     &change.from.as_ref().or(change.to.as_ref()).expect("the key exists on one side").key
 }
 
-/// A key that was registered again with another lease is later work, even with the same value.
 fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => same_content(a, b) && a.lease == b.lease,
@@ -177,4 +210,32 @@ async fn current_entries(
         limit = (2 * known as u64).clamp(1, PAGE_MAX);
     }
     Ok(entries)
+}
+
+/// The revision of the last change of those of the sorted `keys` that changed after `revision`, as far
+/// as the history has it. Unlike a stored key, a deleted one does not tell.
+async fn last_changes(
+    client: &Client,
+    keys: &[&Bytes],
+    revision: u64,
+) -> Result<BTreeMap<Bytes, u64>, client::Error> {
+    let mut found = BTreeMap::new();
+    let Some((first, last)) = keys.first().zip(keys.last()) else { return Ok(found) };
+    let prefix = &first[..first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count()];
+    let page = client.revisions(prefix).limit(1).await?;
+    let newest = page.items.first().map_or(0, |it| it.revision);
+    let mut reached = revision.max(page.oldest_revision);
+    if newest <= reached {
+        return Ok(found);
+    }
+    let mut watch = client.watch().prefix(prefix).keys_only().after(reached).start().await?;
+    while reached < newest {
+        let event = watch.next().await?;
+        reached = event.revision;
+        let changed = event.changes.into_iter().map(|change| change.key);
+        found.extend(
+            changed.filter(|key| keys.binary_search(&key).is_ok()).map(|key| (key, reached)),
+        );
+    }
+    Ok(found)
 }

@@ -73,6 +73,9 @@ fn commands_and_routes_say_since_when_the_history_is_complete() {
         has(&why, &complete);
         has(&why, "pass --from URL");
     }
+    let deletion = revision(&["del", "config/b"]);
+    compact(node, "", deletion - 1);
+    has(&run(&ctl, "history config/b").1, &format!("`get --revision {}` reads", deletion - 1));
 }
 
 #[test]
@@ -183,8 +186,9 @@ fn an_archive_keeps_changes_that_the_history_drops_at_once_and_reports_its_gaps(
     assert_eq!(values(), "deleted kept 5 4 3 2 1");
     let (_, said) = run(&ctl, &format!("history k {from}"));
     has(&said, "are missing");
-    let (_, begins) = said.trim_end().rsplit_once("after revision ").unwrap();
-    assert!((lost..=full).contains(&begins.parse().unwrap()), "{said}");
+    let (_, period) = said.rsplit_once("archive from revision ").unwrap();
+    let begins = period.split(' ').next().unwrap().parse().unwrap();
+    assert!((lost..=full).contains(&begins) && period.contains(" to revision "), "{said}");
     let (code, why) = ctl.fails(&["diff", &format!("--revision={}", puts[0]), &from]);
     assert!(code == FAILURE && why.contains("is missing"), "{why}");
 }

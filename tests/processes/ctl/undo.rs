@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::authors::on_terminal;
 use super::support::process::{Cluster, Node};
-use super::{Ctl, FAILURE, NOT_FOUND, USAGE, text};
+use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::accounts::set_tokens;
 use crate::archive::{Fixture, has};
 use testing::Rng;
@@ -23,28 +23,32 @@ fn state(ctl: &Ctl) -> State {
     entries.iter().map(|entry| (field(entry, "key"), field(entry, "value"))).collect()
 }
 
-/// Makes a random change to the store and to `model`, and returns the store's revision.
-fn change(rng: &mut Rng, node: &Node, model: &mut State) -> u64 {
+/// Makes a random change to the store and to `model`. Returns the store's revision, and the keys that
+/// were written or deleted.
+fn change(rng: &mut Rng, node: &Node, model: &mut State) -> (u64, Vec<String>) {
     if rng.below(5) == 0 {
         let prefix = ["a", "a/", "b/"][rng.index(3)];
-        model.retain(|key, _| !key.starts_with(prefix));
+        let deleted =
+            model.extract_if(.., |key, _| key.starts_with(prefix)).map(|it| it.0).collect();
         let done = node.client().ask("DELETE", &format!("/v1/keys?prefix={prefix}"), &[], b"");
-        return done.unwrap().json()["revision"].as_u64().unwrap();
+        return (done.unwrap().json()["revision"].as_u64().unwrap(), deleted);
     }
     let keys: BTreeSet<_> = (0..=rng.below(5)).map(|_| KEYS[rng.index(KEYS.len())]).collect();
+    let mut touched = Vec::new();
     let step = |key: &str| match ["x", "y", "", "delete"][rng.index(4)] {
         "delete" => {
-            model.remove(key);
+            touched.extend(model.remove(key).map(|_| key.to_owned()));
             json!({"delete": {"key": key}})
         }
         value => {
             model.insert(key.into(), value.into());
+            touched.push(key.to_owned());
             json!({"put": {"key": key, "value": value}})
         }
     };
     let body = json!({"then": keys.into_iter().map(step).collect::<Vec<_>>()}).to_string();
     let done = node.client().ask("POST", "/v1/txn", &[], body.as_bytes());
-    done.unwrap().json()["revision"].as_u64().unwrap()
+    (done.unwrap().json()["revision"].as_u64().unwrap(), touched)
 }
 
 #[test]
@@ -54,22 +58,30 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
     let mut model = State::new();
     // The state before and after each revision.
     let mut revisions = Vec::<(u64, State, State)>::new();
+    let mut last_change = BTreeMap::new();
+    let mut rewrites = BTreeSet::new();
     let mut seen = BTreeSet::new();
-    for step in 0..120 {
+    for step in 0..160 {
         let start = model.clone();
         if revisions.is_empty() || rng.below(2) == 0 {
-            let revision = change(&mut rng, it.node(), &mut model);
+            let (revision, touched) = change(&mut rng, it.node(), &mut model);
+            last_change.extend(touched.into_iter().map(|key| (key, revision)));
             revisions.extend((start != model).then(|| (revision, start, model.clone())));
             continue;
         }
         let (revision, before, after) = revisions.iter().rev().cycle().nth(rng.index(6)).unwrap();
         let prefix = if rng.below(4) == 0 { "a/" } else { "" };
+        let ignores_rewrites = rng.below(3) == 0;
         let mut expected = BTreeSet::new();
         let changed = |key: &&str| key.starts_with(prefix) && before.get(*key) != after.get(*key);
         for key in KEYS.into_iter().filter(changed) {
             let action = match (before.get(key), start.get(key)) {
                 (old, now) if old == now => continue,
                 (_, now) if now != after.get(key) => "skip",
+                (_, now) if last_change[key] != *revision && !ignores_rewrites => {
+                    rewrites.insert(now.is_some());
+                    "skip"
+                }
                 (None, _) => "delete",
                 (_, None) => "create",
                 _ => "update",
@@ -84,6 +96,7 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
         let number = revision.to_string();
         let mut args = vec!["undo", &number];
         args.extend(["--prefix", prefix].into_iter().filter(|_| !prefix.is_empty()));
+        args.extend(ignores_rewrites.then_some("--ignore-rewrites"));
         let from_archive = rng.below(3) == 0;
         if from_archive {
             it.archived(*revision);
@@ -99,10 +112,14 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
         let printed = lines.iter().map(|line| (field(line, "action"), field(line, "key")));
         assert_eq!(printed.collect::<BTreeSet<_>>(), expected, "step {step}: {args:?}");
         assert_eq!(state(&ctl), model, "step {step}: {args:?}");
+        let written = expected.iter().filter(|(action, _)| action != "skip");
+        last_change
+            .extend(written.map(|(_, key)| (key.clone(), summary["revision"].as_u64().unwrap())));
         seen.extend(expected.into_iter().map(|(action, _)| (action, from_archive)));
         revisions.extend(summary["revision"].as_u64().map(|new| (new, start, model.clone())));
     }
     assert_eq!(seen.len(), 8, "each action occurred with each source: {seen:?}");
+    assert_eq!(rewrites.len(), 2, "a value was written again, and a key was deleted again");
 }
 
 #[test]
@@ -181,6 +198,43 @@ fn del_previews_and_prints_an_undo_that_works_for_a_limited_token() {
     assert_eq!(says("--token=admin ls -o=raw"), "app/a\napp/b\napp/c\n");
     has(&says(&format!("--token=admin undo {deletion}")), "1 created");
     assert_eq!(says("--token=admin ls -o=raw"), all);
+}
+
+#[test]
+fn undo_rejects_the_archive_of_an_unrelated_cluster_but_not_that_of_a_predecessor() {
+    let it = Fixture::start(1, "");
+    it.put("a", "1");
+    let deletion = Ctl::of(&it.cluster).json(&["del", "a"])["revision"].as_u64().unwrap();
+    let undo = ["undo", &it.archived(deletion).to_string(), "--from", &it.url];
+    let other = Cluster::start(1, "");
+    let (code, why) = Ctl::of(&other).fails(&undo);
+    assert!(code == PRECONDITION && why.contains("unrelated cluster"), "{why}");
+
+    let (_, mut successor) = it.restore(&[], 0);
+    successor.start();
+    let ctl = Ctl { endpoints: vec![format!("http://{}", successor.addr)] };
+    has(&ctl.says(&undo), "1 created");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn load_and_apply_show_their_keys_and_their_undo_on_a_terminal() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("app.json");
+    let path = file.to_str().unwrap();
+    std::fs::write(&file, r#"{"db": {"port": 1}}"#).unwrap();
+    has(&on_terminal(&ctl, &format!("load {path} --dry-run")), "create db/port\r\n1 key to write");
+    for command in ["load", "apply"] {
+        let printed = on_terminal(&ctl, &format!("{command} {path} --prefix app/"));
+        assert!(!printed.contains("No newline"), "{printed}");
+        let (_, undo) = printed.trim_end().split_once("to undo: mmapctl ").expect("a command");
+        has(&ctl.says(&undo.split(' ').collect::<Vec<_>>()), "delete app/db/port\n1 changed");
+    }
+    std::fs::write(&file, r#"{"a": "1", "a": "2"}"#).unwrap();
+    let said = text(&ctl.run(&["load", path, "--dry-run"]).stderr);
+    has(&said, r#"warning: "a" is set twice, on line 1;"#);
 }
 
 #[test]

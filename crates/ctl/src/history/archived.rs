@@ -47,7 +47,7 @@ pub(super) async fn list(
     let (query, to) = (options.archive.query(None, None, range), options.before.map(|it| it - 1));
     let period = reader.read_changes(url, query, to, &mut visit).await?;
     let since = moment::utc(period.from_ms);
-    let end = format!("the archive is complete since {since}, after revision {}", period.from);
+    show::aside(&format!("read all changes in the archive {period}"));
     let next_before = if options.prefix {
         let next_before = summaries.next_before(|it| it.revision);
         let items = summaries.into_newest_first().map(Summary::finish).collect();
@@ -62,10 +62,8 @@ pub(super) async fn list(
         next_before
     } else {
         if versions.rows.is_empty() {
-            return Err(Failure::not_found(format!(
-                "there is no change of {:?}; {end}",
-                show::text(key)
-            )));
+            let key = show::text(key);
+            return Err(Failure::not_found(format!("{key:?} did not change in that period")));
         }
         let mut past = DatedHistory::default();
         past.history.revision = period.to;
@@ -80,7 +78,7 @@ pub(super) async fn list(
         print_versions(&past, output)?;
         past.history.next_before
     };
-    print_end(next_before, Some(end), output);
+    print_end(next_before, None, output);
     Ok(())
 }
 
