@@ -325,6 +325,11 @@ def image(release: Release, folder: pathlib.Path, third_party: str) -> None:
     entries, runtime = image_contents(folder, third_party)
     runtime["Labels"] |= {"org.opencontainers.image.version": release.version,
                           "org.opencontainers.image.revision": release.commit}
+    (OUT / f"{release.name}.oci.tar").write_bytes(oci_archive(release, "mmapd", entries, runtime))
+
+
+def oci_archive(release: Release, name: str, entries: list[Entry], runtime: dict[str, Any]) -> bytes:
+    """The image localhost/NAME:VERSION, with one layer."""
     layer = archive(entries, release.time)
 
     blobs: dict[str, bytes] = {}
@@ -345,7 +350,7 @@ def image(release: Release, folder: pathlib.Path, third_party: str) -> None:
     }))
     manifest = blob("manifest.v1+json", as_json({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
                                                  "config": config, "layers": layers}))
-    tag = f"localhost/mmapd:{release.version}"
+    tag = f"localhost/{name}:{release.version}"
     manifest["annotations"] = {"org.opencontainers.image.ref.name": release.version,
                                "io.containerd.image.name": tag}
 
@@ -360,8 +365,8 @@ def image(release: Release, folder: pathlib.Path, third_party: str) -> None:
         **blobs,
     }
     parts = [Entry("blobs", 0o755), Entry("blobs/sha256", 0o755)]
-    parts += [Entry(name, 0o644, content) for name, content in files.items()]
-    (OUT / f"{release.name}.oci.tar").write_bytes(archive(parts, release.time))
+    parts += [Entry(file, 0o644, content) for file, content in files.items()]
+    return archive(parts, release.time)
 
 
 def deb(release: Release, folder: pathlib.Path, third_party: str) -> None:

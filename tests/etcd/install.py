@@ -32,16 +32,19 @@ def cached(name: str, make: Callable[[Path], None]) -> Path:
     return folder
 
 
-def debian(*packages: str) -> Path:
-    """The root of these packages' files, without what they depend on. Only unpacked, so no service starts."""
+def debian(*packages: str, dependencies: Callable[[str], list[str]] = lambda _: []) -> Path:
+    """The root of these packages' files, and of what `dependencies` names. Only unpacked, so no service starts."""
+
+    def download(folder: Path) -> None:
+        run("apt-get", "download", *set(packages).union(*map(dependencies, packages)), cwd=folder)
 
     def make(folder: Path) -> None:
         try:
-            run("apt-get", "download", *packages, cwd=folder)
+            download(folder)
         except RuntimeError:
             # A new machine has no lists of packages, or old ones.
             run("apt-get", "update")
-            run("apt-get", "download", *packages, cwd=folder)
+            download(folder)
         unpack(folder)
 
     return cached(f"debian/{'+'.join(packages)}", make)

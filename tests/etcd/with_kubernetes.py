@@ -53,6 +53,8 @@ class Cluster:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kubernetes-")))
         # Nothing of ours, which might name a real cluster.
         self.environment = {"HOME": str(self.folder)}
+        self.patience = PATIENCE
+        self.poll_interval = 0.05
         self.port = free_port()
         self.token = secrets.token_hex()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -87,7 +89,7 @@ class Cluster:
             self.check_alive()
             return condition()
 
-        wait_for(holds, what, PATIENCE)
+        wait_for(holds, what, self.patience, self.poll_interval)
 
     def kubectl(self, command: str, given: object = None) -> str:
         done = subprocess.run([self.programs / "kubectl", "--kubeconfig=config", *command.split()], cwd=self.folder,

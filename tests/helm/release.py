@@ -13,7 +13,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from tests.etcd.with_kubernetes import PATIENCE, Refused, named
+from tests.etcd.with_kubernetes import Cluster, Refused, named
 from tests.helm.api import background
 from tests.helm.kubelet import Kubelet
 from tests.helm.tools import CHART
@@ -23,14 +23,13 @@ from tests.support.nodes import wait_for
 NAME = "mmapd"
 
 
-class Release:
+class BaseRelease:
     """The release `mmapd` in a new namespace, which enforces the strictest Pod Security Standard."""
 
-    def __init__(self, kubelet: Kubelet, helm: Path, binaries: Path, namespace: str) -> None:
-        self.kubelet = kubelet
-        self.cluster = kubelet.cluster
+    def __init__(self, cluster: Cluster, work: Path, helm: Path, binaries: Path, namespace: str) -> None:
+        self.cluster = cluster
         self.namespace = namespace
-        self.folder = kubelet.work / f"user-{namespace}"
+        self.folder = work / f"user-{namespace}"
         self.folder.mkdir()
         self.env = {"HOME": str(self.folder), "KUBECONFIG": str(self.cluster.folder / "config"),
                     "PATH": f"{helm.parent}:{self.cluster.programs}:{binaries}:/usr/bin:/bin"}
@@ -40,10 +39,6 @@ class Release:
         self.wait(lambda: self.cluster.get(f"/api/v1/namespaces/{namespace}/serviceaccounts/default"), "a namespace")
         self.cluster.call("POST", f"/api/v1/namespaces/{namespace}/configmaps",
                           named("kube-root-ca.crt", data={"ca.crt": (self.cluster.folder / "cert").read_text()}))
-        self.programs = (helm, binaries)
-
-    def neighbour(self, suffix: str) -> "Release":
-        return Release(self.kubelet, *self.programs, f"{self.namespace}-{suffix}")
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         self.cluster.wait(condition, what)
@@ -88,13 +83,6 @@ class Release:
         self.kubectl("delete", "--wait=false", *claims, *(f"pod/{NAME}-{node}" for node in nodes))
         self.wait(lambda: not old & self.uids(), "the old pods are gone")
 
-    def signal(self, node: int, number: int) -> None:
-        self.kubelet.worker(self.namespace, f"{NAME}-{node}").signal(number)
-
-    def mmapctl(self, *arguments: str) -> str:
-        """Runs it in the first member's pod."""
-        return self.kubelet.worker(self.namespace, f"{NAME}-1").execute("mmapctl", *arguments)
-
     def node_host(self, node: int) -> str:
         return f"{NAME}-{node}.{NAME}.{self.namespace}.svc"
 
@@ -116,7 +104,7 @@ class Release:
 
     def get(self, path: str) -> Any:
         """Retries until the request succeeds."""
-        return wait_for(lambda: self.request("GET", path), path, PATIENCE)
+        return wait_for(lambda: self.request("GET", path), path, self.cluster.patience, self.cluster.poll_interval)
 
     def voters(self) -> dict[int, bool]:
         return {member["id"]: member["voter"] for member in self.get("/v1/cluster")["members"]}
@@ -146,6 +134,25 @@ class Release:
     def test(self) -> bool:
         command = ["helm", f"--namespace={self.namespace}", "test", NAME]
         return subprocess.run(command, env=self.env, capture_output=True, check=False).returncode == 0
+
+
+class Release(BaseRelease):
+    """A release whose pods the kubelet stand-in runs."""
+
+    def __init__(self, kubelet: Kubelet, helm: Path, binaries: Path, namespace: str) -> None:
+        super().__init__(kubelet.cluster, kubelet.work, helm, binaries, namespace)
+        self.kubelet = kubelet
+        self.programs = (helm, binaries)
+
+    def neighbour(self, suffix: str) -> "Release":
+        return Release(self.kubelet, *self.programs, f"{self.namespace}-{suffix}")
+
+    def signal(self, node: int, number: int) -> None:
+        self.kubelet.worker(self.namespace, f"{NAME}-{node}").signal(number)
+
+    def mmapctl(self, *arguments: str) -> str:
+        """Runs it in the first member's pod."""
+        return self.kubelet.worker(self.namespace, f"{NAME}-1").execute("mmapctl", *arguments)
 
 
 class Writer:

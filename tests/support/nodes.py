@@ -34,7 +34,7 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PORTS = iter(random.sample(range(20000, 32000), 12000))
 
 
-def wait_for(condition: Callable[[], T | None], what: str, seconds: float = 60) -> T:
+def wait_for(condition: Callable[[], T | None], what: str, seconds: float = 60, interval: float = 0.05) -> T:
     """Until the condition returns something true, which is returned. A failed request counts as "not yet"."""
     end = time.monotonic() + seconds
     while True:
@@ -46,7 +46,7 @@ def wait_for(condition: Callable[[], T | None], what: str, seconds: float = 60) 
             failure = error
         if time.monotonic() > end:
             raise TimeoutError(f"after {seconds} s not yet: {what}") from failure
-        time.sleep(0.05)
+        time.sleep(interval)
 
 
 def is_free(port: int) -> bool:
