@@ -2,6 +2,7 @@
 //!
 //! Apple silicon has 16 KiB pages, and Linux on arm64 up to 64 KiB. No code here depends on that:
 //! `memmap2` aligns each range to the system's pages, and the store writes only with `pwrite`.
+//! A bad sector fails a whole page, however: see `disk/unreadable.rs`.
 
 // Miri has no maps of files.
 #![cfg_attr(miri, allow(dead_code, unused_imports, reason = "the maps are replaced"))]

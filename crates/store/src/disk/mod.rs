@@ -38,6 +38,7 @@ use anchor::Anchors;
 use map::Memory;
 pub use owner::give_to_folder;
 pub use unreadable::read_around;
+use unreadable::read_around_cached;
 
 /// What a file is for; the label of its metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -557,6 +558,15 @@ fn read_sectors(file: &File, offset: u64, into: &mut [u8]) -> std::io::Result<Op
     Ok(Some(()))
 }
 
+/// Implements [`Region::read_at`] for a real file.
+pub(crate) fn read_file_at(file: &File, offset: u64, into: &mut [u8]) -> std::io::Result<()> {
+    let cached = |offset, into: &mut [u8]| file.read_exact_at(into, offset);
+    let direct = |offset, into: &mut [u8]| {
+        open_direct(file).map_or(Ok(None), |direct| read_sectors(&direct, offset, into))
+    };
+    read_around_cached(offset, into, cached, direct)
+}
+
 impl LinuxRegion {
     fn measured(
         &self,
@@ -621,8 +631,7 @@ impl Region for LinuxRegion {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
-        read_around(offset, into, |offset, into| self.file.read_exact_at(into, offset))
-            .map_err(StoreError::io("pread", &self.name))
+        read_file_at(&self.file, offset, into).map_err(StoreError::io("pread", &self.name))
     }
 
     fn read_disk(&self, offset: u64, into: &mut [u8]) -> Result<bool, StoreError> {

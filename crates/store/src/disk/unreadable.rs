@@ -8,7 +8,7 @@ use std::io;
 
 use crate::platform::UNREADABLE;
 
-/// The unit of data loss. No disk has larger sectors, and the page cache reads no less.
+/// The unit of data loss. No disk has larger sectors.
 const SECTOR: usize = 4096;
 /// The filler for unreadable bytes. Zeros would mean "never written".
 const LOST: u8 = 0xee;
@@ -45,9 +45,46 @@ pub fn read_around(
     Ok(())
 }
 
+/// Like [`read_around`], for reads through the page cache.
+///
+/// One bad sector fails its whole page of the cache. With 16 KiB pages, that is all four slots of
+/// `hard.state`. Bytes that `cached` cannot deliver are therefore read with `direct`, which bypasses
+/// the cache, or returns `None` if the file system does not support that.
+pub(crate) fn read_around_cached(
+    offset: u64,
+    into: &mut [u8],
+    cached: impl Fn(u64, &mut [u8]) -> io::Result<()>,
+    direct: impl Fn(u64, &mut [u8]) -> io::Result<Option<()>>,
+) -> io::Result<()> {
+    read_around(offset, into, |offset, into| match cached(offset, into) {
+        Err(error) if is_unreadable(&error) => direct(offset, into)?.ok_or(error),
+        done => done,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bad_sector_does_not_hide_the_rest_of_a_large_page() {
+        let read = |bad: std::ops::Range<usize>, offset: u64, into: &mut [u8]| {
+            let at = usize::try_from(offset).unwrap();
+            if at < bad.end && at + into.len() > bad.start {
+                return Err(io::Error::from_raw_os_error(libc::EIO));
+            }
+            into.fill(1);
+            Ok(())
+        };
+        let cached = |offset, into: &mut [u8]| read(0..4 * SECTOR, offset, into);
+        let direct = |offset, into: &mut [u8]| read(SECTOR..2 * SECTOR, offset, into).map(Some);
+        let mut found = vec![0; 5 * SECTOR];
+        read_around_cached(0, &mut found, cached, direct).unwrap();
+        assert_eq!(found, [1, LOST, 1, 1, 1].map(|byte| vec![byte; SECTOR]).concat());
+        // Without direct reads, the whole page is lost.
+        read_around_cached(0, &mut found, cached, |_, _| Ok(None)).unwrap();
+        assert_eq!(found, [LOST, LOST, LOST, LOST, 1].map(|byte| vec![byte; SECTOR]).concat());
+    }
 
     #[test]
     fn only_the_bad_sectors_are_lost_whatever_the_disk_calls_them() {

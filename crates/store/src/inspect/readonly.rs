@@ -10,14 +10,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::disk::map::Memory;
 use crate::disk::owner::give_to_folder;
-use crate::disk::unreadable::read_around;
-use crate::disk::{Disk, FileKind, LinuxDisk, Region};
+use crate::disk::{Disk, FileKind, LinuxDisk, Region, read_file_at};
 use crate::error::StoreError;
 use crate::platform::drop_cache;
 
@@ -49,7 +48,7 @@ fn copy(file: &File, reserve: u64, len: u64) -> io::Result<Memory> {
     let mut bytes = vec![0; PIECE];
     for at in (0..len).step_by(PIECE) {
         bytes.truncate(usize::try_from(len - at).unwrap_or(PIECE));
-        read_around(at, &mut bytes, |at, into| file.read_exact_at(into, at))?;
+        read_file_at(file, at, &mut bytes)?;
         memory.store(at, &bytes);
     }
     Ok(memory)
@@ -158,8 +157,7 @@ impl Region for ReadOnlyRegion {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
-        read_around(offset, into, |offset, into| self.file.read_exact_at(into, offset))
-            .map_err(StoreError::io("pread", &self.name))
+        read_file_at(&self.file, offset, into).map_err(StoreError::io("pread", &self.name))
     }
 
     fn read_disk(&self, offset: u64, into: &mut [u8]) -> Result<bool, StoreError> {
