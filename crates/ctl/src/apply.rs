@@ -17,7 +17,7 @@ use super::{Common, Failure, Output, folder, key_file, show};
 use client::Entry;
 use filter::Exclusions;
 use formats::Format;
-use source::Source;
+use source::{Source, Wanted};
 
 /// How many ignored files the warning names.
 const NAMED_MAX: usize = 10;
@@ -43,13 +43,6 @@ pub struct Apply {
     exclusions: Exclusions,
     #[command(flatten)]
     options: plan::Apply,
-}
-
-/// What a key should hold.
-struct Wanted {
-    value: Bytes,
-    /// The content type if the key is new.
-    content_type: String,
 }
 
 impl Apply {

@@ -108,9 +108,16 @@ fn env_files_have_quotes_comments_and_export() {
 
 #[test]
 fn properties_follow_javas_rules() {
-    let text = "! no \\\n a.b : c \nd e=f\ng\\ h\\:=i,\\\n   #j\nk=\\ud83d\\ude00\\t\\\\\nl\nm==é";
-    let expected =
-        [("a.b", "c "), ("d", "e=f"), ("g h:", "i,#j"), ("k", "😀\t\\"), ("l", ""), ("m", "=é")];
+    let text =
+        "! no \\\n a.b : c \nd e=f\ng\\ h\\:=i,\\\n   #j\nk=\\ud83d\\ude00\\t\\\\\nl\nm==\u{e9}";
+    let expected = [
+        ("a.b", "c "),
+        ("d", "e=f"),
+        ("g h:", "i,#j"),
+        ("k", "\u{1f600}\t\\"),
+        ("l", ""),
+        ("m", "=\u{e9}"),
+    ];
     reads(Properties, text, &expected);
     rejects(Properties, "a=C:\\users\\secret", "line 1: a \\u escape");
     rejects(Properties, "[db]\nhost=a", "INI");
@@ -329,7 +336,7 @@ fn any_keys() -> impl Strategy<Value = Keys> {
         12 => "a|b|a-|key|key_b64|value|base64|ttl|type|header|cluster_id|kvs|count|end",
         4 => text(),
         1 => Just("a/".repeat(DEPTH_MAX)),
-        1 => Just("é".repeat(1100)),
+        1 => Just("\u{e9}".repeat(1100)),
     ];
     let key = prop::collection::vec(name, 1..4).prop_map(|names| names.join("/").into_bytes());
     prop::collection::btree_map(key, text().prop_map(String::into_bytes), 1..5)

@@ -6,7 +6,7 @@ use std::path::Path;
 use formats::Format;
 use indicatif::ProgressBar;
 
-use super::Wanted;
+use super::source::Wanted;
 use crate::key_file::{KeyFile, Options, failure};
 use crate::{Failure, show};
 

@@ -10,10 +10,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::Wanted;
 use super::filter::{Exclusions, Filter};
 use crate::folder::{VALUE_MAX, is_reserved};
 use crate::{Failure, show};
+
+/// What a key should hold.
+pub(super) struct Wanted {
+    pub(super) value: Bytes,
+    /// The content type if the key is new.
+    pub(super) content_type: String,
+}
 
 /// In a Kubernetes volume, such as a `ConfigMap`, this link leads to the current version of the files.
 /// The visible names are links through it, and all of Kubernetes' own names begin with `..`.
