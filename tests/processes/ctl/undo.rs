@@ -17,8 +17,17 @@ type State = BTreeMap<String, String>;
 
 const KEYS: [&str; 8] = ["a", "a/1", "a/2", "a/3", "b/1", "b/2", "b/3", "c"];
 
+fn field(object: &Json, name: &str) -> String {
+    object[name].as_str().expect("a string").to_owned()
+}
+
+/// Sends a write, and returns the store's revision after it.
+fn write(node: &Node, method: &str, path: &str, body: &str) -> u64 {
+    let response = node.client().ask(method, path, &[], body.as_bytes()).expect("a response");
+    response.json()["revision"].as_u64().expect("a revision")
+}
+
 fn state(ctl: &Ctl) -> State {
-    let field = |entry: &Json, name: &str| entry[name].as_str().unwrap().to_owned();
     let entries = ctl.json_lines(&["ls", "--values"]);
     entries.iter().map(|entry| (field(entry, "key"), field(entry, "value"))).collect()
 }
@@ -30,8 +39,7 @@ fn change(rng: &mut Rng, node: &Node, model: &mut State) -> (u64, Vec<String>) {
         let prefix = ["a", "a/", "b/"][rng.index(3)];
         let deleted =
             model.extract_if(.., |key, _| key.starts_with(prefix)).map(|it| it.0).collect();
-        let done = node.client().ask("DELETE", &format!("/v1/keys?prefix={prefix}"), &[], b"");
-        return (done.unwrap().json()["revision"].as_u64().unwrap(), deleted);
+        return (write(node, "DELETE", &format!("/v1/keys?prefix={prefix}"), ""), deleted);
     }
     let keys: BTreeSet<_> = (0..=rng.below(5)).map(|_| KEYS[rng.index(KEYS.len())]).collect();
     let mut touched = Vec::new();
@@ -47,8 +55,7 @@ fn change(rng: &mut Rng, node: &Node, model: &mut State) -> (u64, Vec<String>) {
         }
     };
     let body = json!({"then": keys.into_iter().map(step).collect::<Vec<_>>()}).to_string();
-    let done = node.client().ask("POST", "/v1/txn", &[], body.as_bytes());
-    (done.unwrap().json()["revision"].as_u64().unwrap(), touched)
+    (write(node, "POST", "/v1/txn", &body), touched)
 }
 
 #[test]
@@ -59,9 +66,14 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
     // The state before and after each revision.
     let mut revisions = Vec::<(u64, State, State)>::new();
     let mut last_change = BTreeMap::new();
-    let mut rewrites = BTreeSet::new();
-    let mut seen = BTreeSet::new();
-    for step in 0..160 {
+    let mut rewrites = BTreeSet::<bool>::new();
+    let mut seen = BTreeSet::<(String, bool)>::new();
+    for step in 0.. {
+        // Each action with each source, a value written again, and a key deleted again.
+        if step >= 120 && seen.len() == 8 && rewrites.len() == 2 {
+            break;
+        }
+        assert!(step < 600, "some cases did not occur: {seen:?}, {rewrites:?}");
         let start = model.clone();
         if revisions.is_empty() || rng.below(2) == 0 {
             let (revision, touched) = change(&mut rng, it.node(), &mut model);
@@ -97,7 +109,7 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
         let mut args = vec!["undo", &number];
         args.extend(["--prefix", prefix].into_iter().filter(|_| !prefix.is_empty()));
         args.extend(ignores_rewrites.then_some("--ignore-rewrites"));
-        let from_archive = rng.below(3) == 0;
+        let from_archive = rng.below(2) == 0;
         if from_archive {
             it.archived(*revision);
             args.extend(["--from", &it.url]);
@@ -108,7 +120,6 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
         }
         let mut lines = ctl.json_lines(&args);
         let summary = lines.pop().unwrap();
-        let field = |line: &Json, name: &str| line[name].as_str().unwrap().to_owned();
         let printed = lines.iter().map(|line| (field(line, "action"), field(line, "key")));
         assert_eq!(printed.collect::<BTreeSet<_>>(), expected, "step {step}: {args:?}");
         assert_eq!(state(&ctl), model, "step {step}: {args:?}");
@@ -118,8 +129,6 @@ fn undo_agrees_with_a_model_from_the_history_and_from_an_archive() {
         seen.extend(expected.into_iter().map(|(action, _)| (action, from_archive)));
         revisions.extend(summary["revision"].as_u64().map(|new| (new, start, model.clone())));
     }
-    assert_eq!(seen.len(), 8, "each action occurred with each source: {seen:?}");
-    assert_eq!(rewrites.len(), 2, "a value was written again, and a key was deleted again");
 }
 
 #[test]
