@@ -159,7 +159,15 @@ scenario("an undo reverses one revision, and names and keeps what has changed si
   await node.put("app/retyped", "bad", "text/html");
   await node.put(`app/leased?lease=${live.id}`, "bad", (await stored("app/leased")).content_type);
   await node.put("app/again", "new");
-  const later = { again: null, back: "old", changed: "new", gone: null, later: "new", recreated: "new", rewritten: "bad" };
+  const later = {
+    again: null,
+    back: "old",
+    changed: "new",
+    gone: null,
+    later: "new",
+    recreated: "new",
+    rewritten: "bad",
+  };
   await change(Object.fromEntries(Object.entries(later).map(([name, value]) => [`app/${name}`, value])));
 
   const page = await open(node, "keys?folder=app/&tab=changes", as("admin"));

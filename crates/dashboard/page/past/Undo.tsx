@@ -71,7 +71,10 @@ type Reversal = { writes: Write[]; skipped: Skipped[]; undone: number };
 async function reverse(changes: Difference[], revision: number, scope: Scope): Promise<Reversal> {
   const stored = await currentOf(changes.map(keyOfDifference));
   const leases = await unusableLeases(changes);
-  const absent = changes.filter(({ to }) => !to).map(keyOfDifference).filter((key) => !stored.has(key));
+  const absent = changes
+    .filter(({ to }) => !to)
+    .map(keyOfDifference)
+    .filter((key) => !stored.has(key));
   const again = await deletedAgain(absent, revision, scope);
   const writes: Write[] = [];
   const skipped: Skipped[] = [];
