@@ -103,7 +103,7 @@ recovery:
   # Once the pod is ready, upgrade with --set recovery.file=,replicas=3
   file: ""
   # For example {persistentVolumeClaim: {claimName: snapshots}}, or {emptyDir: {}} if one of the initContainers
-  # downloads the file. The volume's name is `recovery`.
+  # downloads the file. The volume's name is `recovery`, and init containers that mount it run only while `file` is set.
   volume: {}
 
 etcd:

@@ -12,7 +12,15 @@
 {{- /* Clouds inject an identity when a pod is created. */ -}}
 {{- with (.Values.serviceAccount).annotations }}{{ $_ := set $checksums "checksum/identity" (toJson . | sha256sum) }}{{ end -}}
 {{- $shared := include "mmapd.nodeContainer" (dict "root" . "secrets" $secrets) -}}
-{{- $init := .Values.initContainers | default list -}}
+{{- $init := list -}}
+{{- range .Values.initContainers -}}
+  {{- /* The volume `recovery` exists only while recovery.file is set. */ -}}
+  {{- $downloads := false -}}
+  {{- range .volumeMounts }}{{ $downloads = or $downloads (eq .name "recovery") }}{{ end -}}
+  {{- if not (and $downloads ($.Values.recovery).volume (not ($.Values.recovery).file)) -}}
+    {{- $init = append $init . -}}
+  {{- end -}}
+{{- end -}}
 {{- with (.Values.recovery).file -}}
   {{- /* Otherwise members that lose their volumes later would restore the old file again. */ -}}
   {{- if ne (int $.Values.replicas) 1 -}}
