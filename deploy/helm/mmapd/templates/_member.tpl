@@ -29,6 +29,9 @@
     {{- fail "recovery.file cannot be combined with backup.restore or recovery.archive" -}}
   {{- else if not $.Values.recovery.volume -}}
     {{- fail "recovery.file needs recovery.volume" -}}
+  {{- else if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-2" $name) -}}
+    {{- /* A node with data ignores the file, so an upgrade would only remove the other members. */ -}}
+    {{- fail (printf "recovery.file needs a new release, but the volume claim data-%s-2 exists; install with another name or namespace" $name) -}}
   {{- end -}}
   {{- $arguments := list "restore" (printf "/recovery/%s" .) "--if-empty" "--config" "/etc/mmapd/config/members.toml" -}}
   {{- $init = append $init (merge (dict "name" "restore" "args" $arguments) (fromYaml $shared)) -}}
