@@ -93,6 +93,7 @@ backup:
 
 recovery:
   # Replaces this release's cluster, and moves its data to quarantine/. Upgrade with --no-hooks, and delete the pods.
+  # Once all are ready, upgrade with --set recovery.cluster= to apply the current `access` list again.
   #   CLUSTER_ID:TERM    after a lost majority; `mmapctl health` prints the value
   #   CLUSTER_ID@POINT   to a revision or an RFC 3339 time in the archive
   cluster: ""

@@ -52,6 +52,8 @@
 {{- if $isNeeded -}}
 {{- /* A kubelet may have cached an earlier version of a ConfigMap, so its name follows its content. */ -}}
 {{- $input := printf "%s-access-%s" $name (toJson $document | sha256sum | trunc 8) -}}
+{{- /* A recovery restores earlier bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
+{{- $recovery := (.Values.recovery).cluster | default "" -}}
 {{- $metadata := include "mmapd.mmapctlMetadata" . -}}
 {{- $pod := dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "restartPolicy" "OnFailure"
   "arguments" (list "auth" "apply" "/etc/mmapd/input/access.json" "--prune=k8s:")
@@ -68,7 +70,7 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ trunc 47 $name }}-access-{{ print .Release.Revision $metadata $pod | sha256sum | trunc 8 }}
+  name: {{ trunc 47 $name }}-access-{{ print .Release.Revision $recovery $metadata $pod | sha256sum | trunc 8 }}
   {{- include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) | nindent 2 }}
   annotations: {mmapd-access-enabled: {{ $access.enabled | default false | quote }}}
 spec:
