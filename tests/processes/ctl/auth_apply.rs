@@ -66,6 +66,7 @@ fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
         (r#"{"roles": {"a": {"rights": []}, "a": {"rights": []}}}"#.into(), "\"a\" is given twice"),
         (role(r#"{"verbs": ["read"], "prefx": "a/"}"#), "unknown field `prefx`"),
         (role(r#"{"verbs": ["read"], "prefix": ""}"#), "empty prefix"),
+        (role(r#"{"verbs": ["read"], "prefix": null}"#), "has null"),
         (issuer(""), "either iss or iss_from"),
         (issuer(r#", "iss_from": "access.json""#), "expected a JWT"),
         (issuer(r#", "iss": "a", "keys": "-----BEGIN PRIVATE KEY-----""#), "a private key"),

@@ -125,6 +125,17 @@ fn read_iss(path: &Path) -> Result<String, String> {
     iss.map(str::to_owned).ok_or_else(|| "expected a JWT with the claim iss".into())
 }
 
+/// An unset variable in a template becomes null or an empty prefix, and must not grant all keys.
+fn role_with_unset_scope(document: &Value) -> Option<&String> {
+    let is_unset =
+        |(field, value): (&String, &Value)| value.is_null() || (field == "prefix" && value == "");
+    let (name, _) = document["roles"].as_object()?.iter().find(|(_, role)| {
+        let rights = role["rights"].as_array().into_iter().flatten();
+        rights.filter_map(Value::as_object).flatten().any(is_unset)
+    })?;
+    Some(name)
+}
+
 enum Step {
     DeleteBinding,
     SetRole(Vec<CallerRight>),
@@ -182,8 +193,16 @@ impl Apply {
         if !text.trim_start().starts_with('{') {
             return Err(invalid("expected a JSON object with issuers, roles and bindings".into()));
         }
+        let invalid_json = |why| invalid(format!("invalid JSON: {why}"));
         let Document { issuers, roles, bindings } =
-            serde_json::from_str(&text).map_err(|why| invalid(format!("invalid JSON: {why}")))?;
+            serde_json::from_str(&text).map_err(invalid_json)?;
+        if let Some(name) =
+            role_with_unset_scope(&serde_json::from_str(&text).map_err(invalid_json)?)
+        {
+            return Err(invalid(format!(
+                "role {name:?} has null or an empty prefix; omit it for all keys"
+            )));
+        }
 
         let mut stale_roles = Vec::new();
         let mut steps = Vec::new();
@@ -201,11 +220,6 @@ impl Apply {
             }
         }
         for (name, RoleRights { rights }) in roles {
-            // An unset variable in a template must not grant all keys.
-            if rights.iter().any(|right| right.prefix.as_deref() == Some("")) {
-                let why = format!("role {name:?} has an empty prefix; omit it for all keys");
-                return Err(invalid(why));
-            }
             for scope in rights.iter().flat_map(|right| right.prefix.iter().chain(&right.key)) {
                 show::warn_if_wildcard(scope.as_bytes());
             }
