@@ -135,7 +135,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     let warning = "warning: users, tokens and permissions stored in the cluster are restored too; \
                    repeat any later revocations";
     let dropped = done.dropped_backup_url.then_some(
-        "the stored backup.url and its S3 settings were removed, so that this cluster does not write \
+        "the stored backup.url and its bucket settings were removed, so that this cluster does not write \
          to the original's archive; to resume continuous backups, run `mmapctl backups enable URL`, \
          which keeps any stored backup.encrypt_to",
     );

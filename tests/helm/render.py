@@ -66,6 +66,7 @@ INVALID: list[tuple[object, str]] = [
     ({"access": ACCESS | {"enabled": False}}, "needs access.enabled"),
     ({"access": ACCESS | {"serviceAccounts": [WEB, WEB]}}, "front:web twice"),
     ({"access": ACCESS | {"serviceAccounts": [WEB | {"prefixes": ["web/*"]}]}}, "prefixes"),
+    ({"access": ACCESS | {"serviceAccounts": [WEB | {"owner": "my team"}]}}, "owner"),
     ({"access": ACCESS, "etcd": {"service": "open"}}, "needs authentication"),
     ({"tls": {"caCertificate": "ca.crt"}}, "caCertificate"),
 ]
