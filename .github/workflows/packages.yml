@@ -119,6 +119,10 @@ jobs:
           pattern: release-*
           merge-multiple: true
           path: files
+      # Nothing is pushed if a platform's binaries for pip or npm are missing.
+      - run: |
+          ls files/mmapd_server-*-{manylinux*x86_64,manylinux*aarch64,macosx*arm64}.whl \
+              files/mmapd-server-{linux-x64,linux-arm64,darwin-arm64}-*.tgz
       # The runner's image has Buildah and Helm.
       - env:
           TOKEN: ${{ github.token }}
@@ -131,9 +135,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          # Fails if a platform's binaries for pip or npm are missing.
-          ls files/mmapd_server-*-{manylinux*x86_64,manylinux*aarch64,macosx*arm64}.whl \
-              files/mmapd-server-{linux-x64,linux-arm64,darwin-arm64}-*.tgz
           (cd files && sha256sum -- *) >SHA256SUMS
           gh release view "$GITHUB_REF_NAME" ||
               gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "mmapd ${GITHUB_REF_NAME#v}" --notes ""
