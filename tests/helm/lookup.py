@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-KINDS = {"/api/v1": ["Pod", "Secret"], "/apis/apps/v1": ["StatefulSet"], "/apis/batch/v1": ["Job"]}
+KINDS = {"/api/v1": ["PersistentVolumeClaim", "Pod", "Secret"], "/apis/apps/v1": ["StatefulSet"], "/apis/batch/v1": ["Job"]}
 
 
 @contextmanager

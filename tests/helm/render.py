@@ -287,6 +287,28 @@ def check_access() -> None:
         assert objects["ConfigMap", "shop-mmapd-ca.crt"]["data"] == {"ca.crt": certificate}
 
 
+def check_recovery() -> None:
+    def init_containers(file: str, replicas: int) -> list[str]:
+        download = {"name": "download", "image": "curl", "volumeMounts": [{"name": "recovery", "mountPath": "/recovery"}]}
+        values = {"replicas": replicas, "recovery": {"file": file, "volume": {"emptyDir": {}}},
+                  "initContainers": [download, {"name": "other", "image": "other"}]}
+        pod = render(values)["StatefulSet", "shop-mmapd"]["spec"]["template"]["spec"]
+        return [container["name"] for container in pod["initContainers"]]
+
+    assert init_containers("db", 1) == ["download", "other", "restore"]
+    assert init_containers("", 3) == ["other"]
+
+    own = {"tls": {"existingSecret": "own"}}
+    with serving([{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data-shop-mmapd-2"}}]) as url:
+        try:
+            render(own | {"replicas": 1, "recovery": {"file": "db", "volume": {"emptyDir": {}}}},
+                   "--dry-run=server", f"--kube-apiserver={url}", helm=tools.HELM_3)
+        except RuntimeError as error:
+            assert "needs a new release" in str(error), error
+        else:
+            raise AssertionError("recovery.file was accepted beside an earlier cluster's volumes")
+
+
 def check_invalid_values() -> None:
     for values, message in INVALID:
         try:
@@ -310,6 +332,7 @@ def main() -> None:
     check_loopback_names()
     check_quorum_guard()
     check_access()
+    check_recovery()
     check_invalid_values()
     print("helm: the chart renders valid settings, and rejects invalid values")
 
