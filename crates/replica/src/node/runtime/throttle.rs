@@ -4,7 +4,7 @@
 //! releases it. Writes that need more space are then rejected until the reserve can be recreated.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -49,7 +49,8 @@ pub(crate) struct DiskThrottle {
     no_snapshot: AtomicBool,
     /// There was no space to continue the log at all.
     no_segment: AtomicBool,
-    reserve: Option<Reserve>,
+    /// Locked while the file and the next two flags change, so that they agree.
+    reserve: Option<Mutex<Reserve>>,
     /// The reserve file is allocated.
     has_reserve: AtomicBool,
     /// The reserve was released or could not be allocated.
@@ -70,7 +71,7 @@ impl DiskThrottle {
             no_spare: AtomicBool::new(false),
             no_snapshot: AtomicBool::new(false),
             no_segment: AtomicBool::new(false),
-            reserve,
+            reserve: reserve.map(Mutex::new),
             has_reserve: AtomicBool::new(false),
             no_reserve: AtomicBool::new(false),
             must_lead: AtomicBool::new(false),
@@ -166,7 +167,7 @@ impl DiskThrottle {
                     return;
                 }
             } else if len > extended_to {
-                let extend = move || throttle.reserve.as_ref().is_some_and(|it| it.extend(len));
+                let extend = move || throttle.extend_reserve(len);
                 if tasks::spawn_blocking(extend).await.unwrap_or(false) {
                     extended_to = len;
                 }
@@ -174,8 +175,18 @@ impl DiskThrottle {
         }
     }
 
+    fn lock_reserve(&self) -> Option<MutexGuard<'_, Reserve>> {
+        Some(self.reserve.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn extend_reserve(&self, len: u64) -> bool {
+        // Extending a released reserve would recreate it.
+        self.lock_reserve()
+            .is_some_and(|reserve| self.has_reserve.load(Ordering::Relaxed) && reserve.extend(len))
+    }
+
     fn hold_reserve(&self) {
-        let Some(reserve) = &self.reserve else { return };
+        let Some(reserve) = self.lock_reserve() else { return };
         // A blocked checkpoint or log write takes priority.
         let is_held = !self.is_exhausted()
             && reserve.hold().unwrap_or_else(|error| {
@@ -245,10 +256,10 @@ impl Throttle for DiskThrottle {
     }
 
     fn use_reserve(&self) -> bool {
+        let Some(reserve) = self.lock_reserve() else { return false };
         self.has_reserve.store(false, Ordering::Relaxed);
         // Try even if this process has not allocated the reserve: an earlier one may have left it.
-        let given_up = self.reserve.as_ref().map_or(Ok(false), Reserve::give_up);
-        let given_up = given_up.unwrap_or_else(|error| {
+        let given_up = reserve.give_up().unwrap_or_else(|error| {
             telemetry::log!(ERROR, %error, "the reserved space cannot be used");
             false
         });
@@ -350,7 +361,11 @@ impl Throttle for ReceiveThrottle {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::Barrier;
+
     use super::*;
+    use store::disk::LinuxDisk;
     use store::disk::throttle::Background;
 
     #[test]
@@ -395,6 +410,42 @@ mod tests {
             rested.send(())
         });
         returned.recv_timeout(Duration::from_mins(1)).expect("a rest would wait for the lock");
+    }
+
+    fn with_reserve(path: &Path) -> DiskThrottle {
+        DiskThrottle::new(Some(Reserve::new(Arc::new(LinuxDisk::new(None)), path.to_owned())))
+    }
+
+    /// At startup, the first checkpoint can release an earlier process's reserve while this process
+    /// adopts it.
+    #[test]
+    fn flags_match_the_file_if_the_reserve_is_released_while_it_is_allocated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("reserve");
+        for _ in 0..200 {
+            std::fs::write(&path, "").expect("a file");
+            let (throttle, start) = (with_reserve(&path), Barrier::new(2));
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    start.wait();
+                    throttle.hold_reserve();
+                });
+                start.wait();
+                assert!(throttle.use_reserve());
+            });
+            assert_eq!(throttle.has_reserve.load(Ordering::Relaxed), path.exists());
+            assert_eq!(throttle.no_space(), !path.exists());
+        }
+    }
+
+    #[test]
+    fn a_released_reserve_is_not_extended() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("reserve");
+        let throttle = with_reserve(&path);
+        throttle.hold_reserve();
+        assert!(throttle.extend_reserve(4096) && throttle.use_reserve());
+        assert!(!throttle.extend_reserve(4096) && !path.exists());
     }
 
     #[test]
