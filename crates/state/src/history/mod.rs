@@ -627,6 +627,13 @@ impl<'a> History<'a> {
         Ok(self.state_at(key, end_of(revision), arena)?.0)
     }
 
+    /// The time of an event of `revision`: that of the record that it wrote, or else of its cause.
+    pub(crate) fn stamp_ms(&self, revision: u64, event: &Event<'_>) -> Result<u64, StoreError> {
+        let arena = Arena::default();
+        let written = self.at(event.key, revision, &arena)?;
+        Ok(written.map_or(event.cause.wall_ms, |record| record.wall_ms))
+    }
+
     /// The cause of a key's last change up to and including `revision`, if the history has it.
     pub(crate) fn last_cause<'r>(
         &'r self,

@@ -113,9 +113,7 @@ impl View {
             );
             let Some((id, stored)) = events.next()? else { break };
             let ((at, _), event) = history::decode(id, stored)?;
-            let arena = Arena::default();
-            let written = history.at(event.key, at, &arena)?;
-            stamps.insert(at, written.map_or(event.cause.wall_ms, |record| record.wall_ms));
+            stamps.insert(at, history.stamp_ms(at, &event)?);
             end = (at, 0);
         }
         let deletions = history.deletions();
@@ -135,9 +133,7 @@ impl View {
         let mut stored = None;
         if let Some((id, bytes)) = events.next()? {
             let ((at, _), event) = history::decode(id, bytes)?;
-            let arena = Arena::default();
-            let written = history.at(event.key, at, &arena)?;
-            stored = Some((at, written.map_or(event.cause.wall_ms, |record| record.wall_ms)));
+            stored = Some((at, history.stamp_ms(at, &event)?));
         }
         Ok(deferred.into_iter().chain(stored).min().map_or(0, |(_, stamp_ms)| stamp_ms))
     }
@@ -255,9 +251,7 @@ impl View {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
                     let summary = RevisionSummary::new(revision, event.key, event.cause);
-                    let arena = Arena::default();
-                    let written = history.at(event.key, revision, &arena)?;
-                    let wall_ms = written.map_or(summary.wall_ms, |record| record.wall_ms);
+                    let wall_ms = history.stamp_ms(revision, &event)?;
                     new.insert(RevisionSummary { wall_ms, ..summary })
                 }
             };
