@@ -1,7 +1,7 @@
 //! Reads the changes of a key range from the history that a replay writes.
 //!
 //! The replay also repeats the cluster's compactions, so its temporary database stays as small as a
-//! node's. The follower therefore reads after each batch of entries, like a watch.
+//! node's. The changes are therefore read after each batch of entries, like a watch.
 
 use std::ops::ControlFlow;
 
@@ -9,14 +9,16 @@ use crate::source::{Progress, Report};
 use state::{Change, ChangeBudget, ChangePosition, KeyRange, View};
 use store::StoreError;
 
-/// The events examined and the bytes returned for one call of a [`Visitor`].
-const PIECE: (usize, usize) = (4096, 1 << 20);
+/// The most events examined for one call of a [`Visitor`].
+const EVENTS_MAX: usize = 4096;
+/// The most bytes passed to one call.
+const BYTES_MAX: usize = 1 << 20;
 
 /// Receives changes in order, with an estimate of the replicated clock's present value, by which
 /// their keys expire.
 pub type Visitor<'a> = &'a mut dyn FnMut(Vec<Change>, u64) -> ControlFlow<()>;
 
-pub(crate) struct Follower<'a> {
+pub(crate) struct ChangeReader<'a> {
     pub(crate) range: &'a KeyRange,
     pub(crate) position: ChangePosition,
     pub(crate) now_ms: u64,
@@ -24,7 +26,7 @@ pub(crate) struct Follower<'a> {
     pub(crate) report: Report<'a>,
 }
 
-impl Follower<'_> {
+impl ChangeReader<'_> {
     /// Visits all new changes in `view`.
     pub(crate) fn read(&mut self, view: &View) -> Result<ControlFlow<()>, StoreError> {
         // Only a sweep that expires more keys than the history can hold removes its own changes.
@@ -36,7 +38,8 @@ impl Follower<'_> {
             )));
             self.position = ChangePosition::after(gone.oldest);
         }
-        let budget = ChangeBudget { between: PIECE, within: PIECE };
+        let limits = (EVENTS_MAX, BYTES_MAX);
+        let budget = ChangeBudget { between: limits, within: limits };
         while self.position.revision() < view.revision() {
             let (changes, next) =
                 view.changes_of(&self.position, |key| self.range.contains(key), budget)?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use crate::change_reader::{ChangeReader, Visitor};
 use crate::clocks::{NEVER, Taken};
 use crate::error::Error;
-use crate::follower::{Follower, Visitor};
 use crate::replay::{Point, Replay, Target};
 use crate::restore::{Archive, Base};
 use crate::source::Progress;
@@ -104,7 +104,7 @@ impl Archive<'_> {
         (self.source.report)(Progress::Started(self.listing.log_bytes(from.index, target)));
         let db = draft.open()?;
         let age_ms = u64::try_from(from.age().as_millis()).unwrap_or(u64::MAX);
-        let follower = Follower {
+        let reader = ChangeReader {
             range,
             position: ChangePosition::after(db.state().revision),
             now_ms: db.state().time_ms.saturating_add(age_ms),
@@ -112,7 +112,7 @@ impl Archive<'_> {
             report: self.source.report,
         };
         let taken = Taken { began_ms: from.time_ms, stored_ms: NEVER, stamp_ms: from.time_ms };
-        let replay = Replay::new(db, taken, target, self.source.budget)?.followed_by(follower);
+        let replay = Replay::new(db, taken, target, self.source.budget)?.with_reader(reader);
         self.replay(&full, replay, target, &mut forks)
     }
 }

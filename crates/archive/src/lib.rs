@@ -6,7 +6,7 @@
 //! | `encryption`, `parts` | the contents of objects |
 //! | `node` | runs the crate `archiver` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
-//! | `changes`, `follower` | list the changes of a key range during a replay |
+//! | `changes`, `reader` | list the changes of a key range during a replay |
 //! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
 //! | `recovery` | chooses between a survivor and the archive after a lost majority |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
@@ -19,6 +19,7 @@
 mod archives;
 mod automatic;
 mod bucket;
+mod change_reader;
 mod changes;
 mod clocks;
 mod cloud;
@@ -26,7 +27,6 @@ mod destination;
 mod directory;
 mod encryption;
 mod error;
-mod follower;
 mod forks;
 mod limits;
 mod listing;
@@ -39,10 +39,10 @@ mod source;
 
 pub use archiver::{Fault, Record, layout};
 pub use automatic::{draft_successor, prepare_bootstrap};
+pub use change_reader::Visitor;
 pub use changes::Replayed;
 pub use destination::Destination;
 pub use error::Error;
-pub use follower::Visitor;
 pub use node::{Archiver, Probe, check_settings, is_location};
 pub use replay::{Point, Target};
 pub use restore::{Archive, Reached};

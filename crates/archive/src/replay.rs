@@ -3,9 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::change_reader::ChangeReader;
 use crate::clocks::{Clocks, Reading, Side, Taken, Upload, Window};
 use crate::error::Error;
-use crate::follower::Follower;
 use crate::limits::Budget;
 use api::moment;
 use state::{Limits, Request, View, is_stamped_after};
@@ -58,7 +58,7 @@ impl fmt::Display for Point {
 /// next change is later too, or there is none, that checkpoint is the result.
 pub(crate) struct Replay<'a> {
     db: Db,
-    follower: Option<Follower<'a>>,
+    reader: Option<ChangeReader<'a>>,
     target: Target,
     budget: Budget,
     clocks: Clocks,
@@ -92,14 +92,14 @@ impl<'a> Replay<'a> {
             is_done: target == Target::Revision(reached.index),
             wrong_clock: None,
             undecided: None,
-            follower: None,
+            reader: None,
             db,
         })
     }
 
-    /// Passes the changes of all further entries to `follower`.
-    pub(crate) fn followed_by(self, follower: Follower<'a>) -> Self {
-        Self { follower: Some(follower), ..self }
+    /// Passes the changes of all further entries to `reader`.
+    pub(crate) fn with_reader(self, reader: ChangeReader<'a>) -> Self {
+        Self { reader: Some(reader), ..self }
     }
 
     /// The index and chain hash that the next entry must follow.
@@ -149,9 +149,9 @@ impl<'a> Replay<'a> {
     /// Applies the first entries, as many as the memory allows, and returns their number.
     fn execute(&mut self, entries: &[Entry]) -> Result<usize, Error> {
         let steps = self.budget.dirty_bytes / DIRTY_BYTES_PER_STEP;
-        // A follower must read the earlier changes before an entry removes them from the history.
+        // The reader must get the earlier changes before an entry removes them from the history.
         let trimming = || entries.iter().skip(1).position(state::trims_history);
-        let end = self.follower.as_ref().and_then(|_| trimming());
+        let end = self.reader.as_ref().and_then(|_| trimming());
         let entries = end.map_or(entries, |last| &entries[..=last]);
         let mut applied = 0;
         let mut txn = self.db.begin();
@@ -170,8 +170,8 @@ impl<'a> Replay<'a> {
         self.reached = Point { index, time_ms };
         self.reached_chain = chain;
         self.is_done = self.target == Target::Revision(index);
-        if let Some(follower) = &mut self.follower {
-            self.is_done |= follower.read(&View::new(self.db.published().snapshot()))?.is_break();
+        if let Some(reader) = &mut self.reader {
+            self.is_done |= reader.read(&View::new(self.db.published().snapshot()))?.is_break();
         }
         if self.db.dirty_bytes() >= self.budget.dirty_bytes { self.checkpoint() } else { Ok(()) }
     }
