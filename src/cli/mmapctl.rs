@@ -14,7 +14,7 @@ use ctl::{Common, Failure, show};
 use serde_json::json;
 
 use super::archive_reader::DirectReader;
-use super::help::manual;
+use super::help::{Length, manual};
 use super::{Fatal, RestoreArgs, Verified, help, restore, verify, verify_transfer};
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
@@ -144,7 +144,8 @@ fn own_parser() -> clap::Command {
 /// Reads the command line. If that fails, it prints why, and returns the exit code.
 fn parse(args: &[OsString]) -> Result<Cli, ExitCode> {
     let mut command = own_parser().mut_args(without_empty_variable);
-    let with_help = || help::with_pages(own_parser(), own_parser());
+    let length = Length::full_with(&["--help", "help"], args);
+    let with_help = || help::with_pages(own_parser(), own_parser(), length);
     let mut matches = command
         .try_get_matches_from_mut(args)
         .map_err(|error| report(&help::complete(error, with_help, args)))?;

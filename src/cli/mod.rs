@@ -46,6 +46,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 pub use exit::{Exit, Fatal};
+use help::Length;
 use restore::{RestoreArgs, restore};
 use verify::{Verified, verify, verify_transfer};
 
@@ -99,6 +100,9 @@ struct Args {
     /// Print the version and exit
     #[arg(long, short = 'V')]
     version: bool,
+    /// Print help with the client commands too
+    #[arg(long, action = clap::ArgAction::Help)]
+    help_all: Option<bool>,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -152,12 +156,13 @@ fn parser() -> clap::Command {
     Args::command().mut_subcommands(|command| command.hide(true))
 }
 
-fn parser_with_help() -> clap::Command {
-    help::with_pages(parser(), all_commands())
+fn parser_with_help(length: Length) -> clap::Command {
+    help::with_pages(parser(), all_commands(), length)
 }
 
 fn print_etcd_help() {
-    if let Err(help) = parser_with_help().try_get_matches_from(["mmapd", "help", "etcd"]) {
+    let parser = parser_with_help(Length::Short);
+    if let Err(help) = parser.try_get_matches_from(["mmapd", "help", "etcd"]) {
         // A closed pipe is ignored.
         let _ = help.print();
     }
@@ -181,7 +186,8 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         return Exit::Usage.into();
     }
     let parsed = parser().try_get_matches_from(&args);
-    let parsed = parsed.map_err(|error| help::complete(error, parser_with_help, &args));
+    let with_help = || parser_with_help(Length::full_with(&["--help-all"], &args));
+    let parsed = parsed.map_err(|error| help::complete(error, with_help, &args));
     let args = match parsed.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         Err(error) => {

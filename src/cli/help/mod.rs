@@ -33,6 +33,37 @@ const GROUPS: [(&str, &str); 12] = [
     ("Other", "openapi completions man version"),
 ];
 
+/// Each program, the commands on its short page, and how to list the others.
+const SHORT_PAGES: [(&str, &str, &str); 2] = [
+    (
+        "mmapd",
+        "playground init join move recover etcd check backup verify restore dump export import \
+         token openapi",
+        "'mmapd --help-all' also lists the client commands, such as get and put.",
+    ),
+    (
+        "mmapctl",
+        "playground login get put edit del ls watch history undo lease lock load apply health \
+         status member backups role token",
+        "'mmapctl --help' lists all commands and options.",
+    ),
+];
+
+/// How much a program's own page shows. A command has only one page.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Length {
+    Short,
+    Full,
+}
+
+impl Length {
+    /// `Full` if the command line has one of these words.
+    pub(super) fn full_with(words: &[&str], args: &[OsString]) -> Self {
+        let is_full = args.iter().any(|arg| words.iter().any(|word| arg == word));
+        if is_full { Self::Full } else { Self::Short }
+    }
+}
+
 /// The options of `mmapd etcd`, which clap does not parse.
 const ETCD_OPTIONS: [(&str, &str); 3] = [
     ("--config-file <FILE>", "Read etcd's YAML file instead of flags and variables"),
@@ -55,15 +86,29 @@ pub(super) fn complete(
 }
 
 /// Adds the help pages to `parser`. `all` has all commands of the program.
-pub(super) fn with_pages(parser: Command, mut all: Command) -> Command {
+pub(super) fn with_pages(parser: Command, mut all: Command, length: Length) -> Command {
     all.build();
     let program = all.get_name();
     let mut page = Page::default();
     page.lines("Examples", &examples::of(program, &all));
-    page.groups(&format!("Commands (see '{program} COMMAND --help')"), &groups(&all));
-    page.table("Options", &rows(&all, |arg| !arg.is_global_set()));
-    page.table("Global options", &rows(&all, Arg::is_global_set));
-    page.details(&all);
+    let title = format!("Commands (see '{program} COMMAND --help')");
+    let options = rows(&all, |arg| !arg.is_global_set());
+    match length {
+        Length::Short => {
+            let short = SHORT_PAGES.into_iter().find(|(name, ..)| *name == program);
+            let (_, names, others) = short.expect("each program has a short page");
+            page.table(&title, &command_rows(&all, names));
+            page.table("Options", &options);
+            name_global_options(&mut page, &all);
+            page.paragraph(others);
+        }
+        Length::Full => {
+            page.groups(&title, &GROUPS.map(|(group, names)| (group, command_rows(&all, names))));
+            page.table("Options", &options);
+            page.table("Global options", &rows(&all, Arg::is_global_set));
+            page.details(&all);
+        }
+    }
     with_page(parser, page, program, &all)
 }
 
@@ -103,21 +148,26 @@ fn subcommand_page(invocation: &str, command: &Command) -> Page {
     let is_own = |arg: &Arg| !arg.is_positional() && !arg.is_global_set() && arg.get_id() != "help";
     page.table("Options", &rows(command, is_own));
     page.details(command);
+    name_global_options(&mut page, command);
+    page
+}
+
+fn name_global_options(page: &mut Page, command: &Command) {
     let global = command.get_arguments().filter(|arg| arg.is_global_set());
     let global: Vec<_> = global.filter_map(Arg::get_long).map(|name| format!("--{name}")).collect();
     if !global.is_empty() {
         page.note("Global options", &format!("{}\n(see 'mmapctl --help')", global.join(", ")));
     }
-    page
 }
 
 fn listed(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|it| !it.is_hide_set() && it.get_name() != "help")
 }
 
-fn groups(program: &Command) -> Vec<(&'static str, Vec<Row>)> {
+/// The rows of those commands in `names` that the program has.
+fn command_rows(program: &Command, names: &str) -> Vec<Row> {
     let find = |name: &str| listed(program).find(|it| it.get_name() == name).map(command_row);
-    GROUPS.map(|(title, names)| (title, names.split(' ').filter_map(find).collect())).into()
+    names.split(' ').filter_map(find).collect()
 }
 
 fn command_row(command: &Command) -> Row {

@@ -43,6 +43,10 @@ impl Page {
         self.sections.extend(command.get_after_help().map(ToString::to_string));
     }
 
+    pub(super) fn paragraph(&mut self, text: &str) {
+        self.sections.push(wrap(text, 0));
+    }
+
     /// Adds a paragraph that begins on the line of its title.
     pub(super) fn note(&mut self, title: &str, text: &str) {
         self.sections.push(format!("{} {}", heading(title), wrap(text, title.len() + 2)));

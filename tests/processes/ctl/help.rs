@@ -86,11 +86,40 @@ fn check_page(help: &str, program: &clap::Command, path: &[&str], command: &clap
 
 #[test]
 fn every_command_shows_valid_examples_then_its_own_options_without_markdown() {
-    for (_, binary, program) in programs() {
+    for (name, binary, program) in programs() {
         walk(&program, &[], &mut |path, command| {
-            check_page(&says(binary, &[&["help"], path].concat()), &program, path, command);
+            let ask = if name == "mmapd" && path.is_empty() { "--help-all" } else { "help" };
+            check_page(&says(binary, &[&[ask], path].concat()), &program, path, command);
         });
     }
+}
+
+/// The names in a page's table of commands.
+fn commands_in(help: &str) -> Vec<&str> {
+    let table = help.split("\n\n").find(|it| it.starts_with("Commands")).expect("a table");
+    let rows = table.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    rows.filter(|name| !name.is_empty()).collect()
+}
+
+#[test]
+fn short_pages_list_few_commands_and_name_the_option_for_the_rest() {
+    let [(_, mmapd, server), (_, mmapctl, _)] = programs();
+    let help = says(mmapd, &["--help"]);
+    assert_eq!(says(mmapd, &["-h"]), help);
+    let shown = commands_in(&help);
+    let is_client = |it: &&clap::Command| it.get_arguments().any(clap::Arg::is_global_set);
+    for own in children(&server).filter(|it| !is_client(it)) {
+        assert!(shown.contains(&own.get_name()), "{}:\n{help}", own.get_name());
+    }
+    assert!(shown.contains(&"playground") && !shown.contains(&"put"), "{help}");
+    assert!(help.contains("--config <FILE>") && help.contains("'mmapd --help-all'"), "{help}");
+
+    let help = says(mmapctl, &["-h"]);
+    assert_eq!(commands_in(&help).len(), 20, "{help}");
+    assert!(help.contains("--endpoint") && help.contains("'mmapctl --help'"), "{help}");
+    assert!(help.lines().count() <= 45, "{help}");
+    let incomplete = Command::new(mmapctl).env_clear().output().expect("it runs");
+    assert_eq!((incomplete.status.code(), text(&incomplete.stderr)), (USAGE, help));
 }
 
 #[test]
