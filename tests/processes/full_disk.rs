@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::database_disk::Mounted;
@@ -162,6 +163,13 @@ fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
         cluster.leader_now(term).filter(|(leader, _)| *leader != full)
     });
     stays(Duration::from_secs(2), "writes are taken", || takes_writes(other).is_some());
+    let mut members = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
+    members.args(["--endpoint", &other.addr.to_string(), "cluster"]);
+    wait("the list of members shows the full disk", || {
+        let table = String::from_utf8(members.output().unwrap().stdout).unwrap();
+        let states = table.lines().skip(1).take(3).filter_map(|row| row.split_whitespace().nth(3));
+        states.eq((0..3).map(|at| if at == full { "no-space" } else { "ok" })).then_some(())
+    });
     assert!(cluster.nodes[full].exited().is_none(), "a full disk ends no node");
     fs::remove_file(root.path().join(format!("disk{full_id}/filler"))).unwrap();
     cluster.settle();

@@ -4,15 +4,33 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::endpoints::parse_time;
 use super::show;
 use super::{Common, Failure, Output, program};
 use api::show_duration;
-use client::{Program, Programs, Role};
+use client::{HealthFinding, Program, Programs, Role};
 
-/// How long to wait for the status of a node. After that it is shown as unavailable.
+/// How long to wait for the status of a node. After that it is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The findings with which a member responds, but cannot store writes or serve its clients.
+const DISABLING: [&str; 9] = [
+    "no-space",
+    "files-displaced",
+    "log-lost",
+    "log-damaged",
+    "database-damaged",
+    "database-rebuilding",
+    "not-a-member",
+    "member-too-old",
+    "member-not-serving",
+];
+
+/// The state of a node that does not respond. Scripts get the word of earlier releases.
+pub(super) fn unreachable(common: &Common, for_scripts: &str) -> String {
+    if show::is_for_people(common.output) { "unreachable" } else { for_scripts }.into()
+}
 
 pub(super) fn role(role: Role) -> String {
     let name = match role {
@@ -51,7 +69,7 @@ impl Cluster {
             Some(_) | None => common.client()?.programs().await.map_err(Failure::of_read)?,
         };
         match self.about {
-            None => table(common, &all),
+            None => list(common, &all).await,
             Some(About::Id) => {
                 let id = &all.cluster_id;
                 show::either(common.output, &json!({ "cluster_id": id }), || {
@@ -138,22 +156,38 @@ pub(super) fn version(program: &Program) -> String {
     show::maybe(program.version.as_ref().map(|version| show::text(version.as_bytes())))
 }
 
-fn table(common: &Common, all: &Programs) -> Result<(), Failure> {
+/// Prints the members with their faults. Only the health check knows those, because a leader does
+/// not learn its followers' alarms.
+async fn list(common: &Common, all: &Programs) -> Result<(), Failure> {
+    let mut findings = Vec::new();
+    if common.output != Output::Json
+        && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
+    {
+        findings = health.findings;
+    }
+    table(common, all, &findings)
+}
+
+fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<(), Failure> {
     if common.output == Output::Json {
         return show::json(all);
     }
     let row = |it: &Program| {
         let (version, answers) = (version(it), it.answers);
         let it = &it.member;
+        let fault = DISABLING.into_iter().find(|name| {
+            findings.iter().any(|found| found.name == *name && found.member == Some(it.id))
+        });
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));
         vec![
             it.id.to_string(),
             show::text(it.url.as_bytes()),
             role(it.role),
-            match answers {
-                Some(true) => "ok".into(),
-                Some(false) => "silent".into(),
-                None => "-".into(),
+            match (answers, fault) {
+                (Some(false), _) => unreachable(common, "silent"),
+                (_, Some(fault)) => fault.into(),
+                (Some(true), None) => "ok".into(),
+                (None, None) => "-".into(),
             },
             if it.voter { "yes" } else { "no" }.into(),
             show::maybe(it.lag),
@@ -243,7 +277,7 @@ impl Member {
         let url_of = |url: &str| common.member_url(url);
         let members = match self {
             Self::List => {
-                return table(common, &client.programs().await.map_err(Failure::of_read)?);
+                return list(common, &client.programs().await.map_err(Failure::of_read)?).await;
             }
             Self::Add { id, url } => client.add_member(*id, &url_of(url)).await?,
             Self::Promote { id } => client.set_voter(*id, true).await?,
@@ -263,7 +297,7 @@ impl Member {
                 changed.map_err(|error| Failure::from(error).reworded(FORCE, &first))?
             }
         };
-        table(common, &members.into())
+        table(common, &members.into(), &[])
     }
 }
 

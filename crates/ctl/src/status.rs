@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::cluster::{STATUS_TIMEOUT, role, version};
+use super::cluster::{STATUS_TIMEOUT, role, unreachable, version};
 use super::endpoints::{Clusters, node_client, node_clients};
 use super::{Common, Failure, Output, show};
 use client::{Client, ConnectFailure, Error, Program, Running, url_without_user};
 
-const UNAVAILABLE: &str = "unavailable";
 const TLS_ERRORS: [ConnectFailure; 4] = [
     ConnectFailure::ServerLacksTls,
     ConnectFailure::ServerUsesTls,
@@ -54,7 +53,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
             clusters.add(cluster, url);
             answered.get_or_insert(node);
         }
-        rows.push((cluster, row(url, &answer)));
+        rows.push((cluster, row(common, url, &answer)));
         let known = answer.iter().flat_map(|status| &status.replaced);
         replaced.extend(known.map(|it| (it.node, it.first_index, it.last_index)));
         duplicates.extend(answer.iter().flat_map(|status| &status.duplicates).cloned());
@@ -89,7 +88,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         }
     }
     let mixed = clusters.check_one(Failure::other, "other commands refuse to work with them");
-    let any_is_up = !ids.is_empty() || errors.iter().any(|(_, error)| state(error) != UNAVAILABLE);
+    let any_is_up = !ids.is_empty() || errors.iter().any(|(_, error)| rejection(error).is_some());
     let failures = errors.into_iter().map(|(url, error)| Failure::of_node(&url, error, any_is_up));
     let mut failures: Vec<Failure> = failures.chain(mixed.err()).collect();
     let last = failures.pop();
@@ -99,12 +98,12 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     last.map_or(Ok(()), Err)
 }
 
-/// What the table shows in place of the role of an endpoint that failed.
-fn state(error: &Error) -> &'static str {
+/// What the table shows in place of the role of an endpoint that is running, but failed.
+fn rejection(error: &Error) -> Option<&'static str> {
     if error.connect_failures().iter().any(|(_, failure)| TLS_ERRORS.contains(failure)) {
-        return "tls-error";
+        return Some("tls-error");
     }
-    ["forbidden", "unauthenticated"].into_iter().find(|code| error.is(code)).unwrap_or(UNAVAILABLE)
+    ["forbidden", "unauthenticated"].into_iter().find(|code| error.is(code))
 }
 
 /// Rows for the members that are not among the endpoints. Their addresses may be reachable only
@@ -142,19 +141,19 @@ async fn others(common: &Common, node: &Client, known: &[u64]) -> Vec<Vec<String
             it.status.id == program.member.id && it.status.cluster_id == all.cluster_id
         };
         rows.push(match answer {
-            Some(Ok(running)) if is_member(&running) => row(&url, &Ok(running)),
-            _ => from_afar(url, &program),
+            Some(Ok(running)) if is_member(&running) => row(common, &url, &Ok(running)),
+            _ => from_afar(common, url, &program),
         });
     }
     rows
 }
 
 /// The row for a member that is unreachable from here, from the cluster's view of it.
-fn from_afar(url: String, program: &Program) -> Vec<String> {
+fn from_afar(common: &Common, url: String, program: &Program) -> Vec<String> {
     let state = match program.answers {
-        Some(false) => "silent".into(),
+        Some(false) => unreachable(common, "silent"),
         Some(true) => role(program.member.role),
-        None => UNAVAILABLE.into(),
+        None => unreachable(common, "unavailable"),
     };
     let mut row = vec!["-".to_owned(); HEAD.len()];
     row[..3].clone_from_slice(&[url, program.member.id.to_string(), state]);
@@ -162,10 +161,14 @@ fn from_afar(url: String, program: &Program) -> Vec<String> {
     row
 }
 
-fn row(url: &str, answer: &Result<Running, Error>) -> Vec<String> {
+fn row(common: &Common, url: &str, answer: &Result<Running, Error>) -> Vec<String> {
     let Running { status: it, rules, .. } = match answer {
         Ok(running) => running,
-        Err(error) => return vec![url.into(), "-".into(), state(error).into()],
+        Err(error) => {
+            let state = rejection(error).map(str::to_owned);
+            let state = state.unwrap_or_else(|| unreachable(common, "unavailable"));
+            return vec![url.into(), "-".into(), state];
+        }
     };
     let alarms = if it.alarms.is_empty() { "-".into() } else { it.alarms.join(",") };
     vec![

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::authors::on_terminal;
 use super::support::process::{Cluster, wait};
 use super::{Ctl, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
 
@@ -141,6 +142,12 @@ fn a_dead_member_is_seen_from_any_node() {
     let row = |url: &str| status.lines().find(|line| line.starts_with(url)).expect("a row each");
     assert!(row(&urls[leader]).contains(" leader "), "{status}");
     assert!(row(&urls[dead]).contains(" silent"), "{status}");
+    let all = Ctl { endpoints: urls.clone() };
+    for (ctl, command) in [(&ctl, "cluster"), (&ctl, "status"), (&all, "status")] {
+        let table = on_terminal(ctl, command);
+        let row = table.lines().find(|line| line.contains(&urls[dead]) && line.contains("  "));
+        assert!(row.is_some_and(|row| row.contains(" unreachable")), "{table}");
+    }
     cluster.nodes[leader].kill();
     let mut both = vec![leader, dead];
     both.sort_unstable();

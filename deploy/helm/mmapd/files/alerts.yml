@@ -12,10 +12,10 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape any mmapd node{{ with $labels.cluster }} of {{ . }}{{ end }}"
           description: >-
-            The cluster's state is unknown. Either all nodes are down, or the targets, token or CA are wrong.
+            The cluster's state is unknown. Either no node is running, or the targets, token or CA are wrong.
           runbook: docs/runbook.md#mmapdnotscraped
 
-      # A wrong token or CA also fails a scrape, so a node counts as down only if its peers miss one too.
+      # A wrong token or CA also fails a scrape, so a node counts as unreachable only if its peers miss one too.
       - alert: MmapdScrapeFailed
         expr: >-
           up{job="mmapd"} == 0
@@ -36,7 +36,7 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: '{{ or $labels.instance "A member" }} of {{ $labels.cluster }} appears to be down'
+          summary: '{{ or $labels.instance "A member" }} of {{ $labels.cluster }} is unreachable'
           description: >-
             The cluster reports an unreachable member, which `mmapctl health` names. Check the node's log and exit
             code, or why its pod is Pending. A restart does not fix 65, 77 or 78.
@@ -156,7 +156,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.cluster }}: node {{ $labels.peer }} is {{ $value | humanize }} entries behind"
-          description: The follower is down, slow or receiving a snapshot. Another failure could cost the quorum.
+          description: The follower is unreachable, slow or receiving a snapshot. Another failure could cost the quorum.
           runbook: docs/runbook.md#mmapdfollowerlags
 
       # Needs clocks that agree within a minute.
