@@ -96,7 +96,7 @@ pub struct HealthFinding {
     pub severity: Severity,
     /// The affected member. `null` if it concerns the whole cluster.
     pub member: Option<u64>,
-    /// What was observed, for people. The wording may change.
+    /// What was observed and what to do first, for people. The wording may change.
     pub observed: String,
     /// A command that fixes it, quoted for a POSIX shell.
     pub command: Option<String>,

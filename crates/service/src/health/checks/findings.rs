@@ -1,5 +1,6 @@
 //! The names of findings with their sections of the runbook, and helpers for their texts.
 
+use super::remedies::remedy;
 use api::health::{HealthFinding, Severity};
 
 /// Released names must not change.
@@ -72,12 +73,13 @@ impl Findings {
         member: Option<u64>,
         observed: impl Into<String>,
     ) -> &mut HealthFinding {
-        let at = self.0.len();
+        let (at, mut observed) = (self.0.len(), observed.into());
+        observed.extend(remedy(kind.name).filter(|it| !it.is_empty()).map(|it| format!(" {it}")));
         self.0.push(HealthFinding {
             name: kind.name.to_owned(),
             severity,
             member,
-            observed: observed.into(),
+            observed,
             command: None,
             runbook: Some(format!("docs/runbook.md#{}", kind.section)),
         });

@@ -85,18 +85,22 @@ fn is_too_old(facts: &Facts, member: &Member) -> bool {
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let (voters, responding, quorum) = count(facts);
     let node = facts.local.node;
-    // The hint advises a restart of all nodes.
-    let hint = facts.recovery_hint.as_ref().filter(|_| !facts.is_raised(Alarm::FilesDisplaced));
-    let hint = hint.map(|it| format!(" {it}")).unwrap_or_default();
+    let mut add_outage = |kind, observed: String, hint: Option<&str>| {
+        let finding = found.add(Failure, kind, None, observed);
+        // A recovery restarts the nodes.
+        let hint = hint.filter(|_| !facts.is_raised(Alarm::FilesDisplaced));
+        finding.observed.extend(hint.map(|it| format!(" {it}")));
+    };
+    let hint = facts.recovery_hint.as_deref();
     if responding < quorum {
         let observed = format!(
-            "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}.{hint}"
+            "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}."
         );
-        found.add(Failure, findings::NO_QUORUM, None, observed);
+        let by_hand = "If they are lost for good, stop a survivor and run `mmapd recover`.";
+        add_outage(findings::NO_QUORUM, observed, hint.or(Some(by_hand)));
     } else if facts.leader().is_none() {
-        let observed =
-            format!("{responding} of {voters} voters respond, but none of them leads.{hint}");
-        found.add(Failure, findings::NO_LEADER, None, observed);
+        let observed = format!("{responding} of {voters} voters respond, but none of them leads.");
+        add_outage(findings::NO_LEADER, observed, hint);
     }
     for member in &facts.cluster().members {
         check_member(facts, member, found);

@@ -7,6 +7,7 @@ mod events;
 mod findings;
 mod members;
 mod protection;
+mod remedies;
 mod restore;
 #[cfg(test)]
 mod tests;

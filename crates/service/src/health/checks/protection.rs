@@ -16,7 +16,8 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     check_backups(facts, found);
     let open: Vec<_> = facts.observed().filter(|(_, it)| !it.authenticates).collect();
     if open.len() == facts.observed().count() {
-        let observed = "Authentication is disabled, so any client can read and change everything.";
+        let observed = "Authentication is disabled, so any client can read and change everything. \
+                        Create a root token, then run `mmapctl auth enable`.";
         found.add(Advice, findings::NO_AUTHENTICATION, None, observed);
     } else {
         for (id, _) in open {
@@ -45,7 +46,7 @@ fn check_backups(facts: &Facts, found: &mut Findings) {
         None => facts.stored.is_err() || facts.observed().any(|(_, it)| it.backups.is_some()),
     };
     if !is_enabled {
-        let observed = "Continuous backups are disabled. `mmapctl backups enable URL` starts them.";
+        let observed = "Continuous backups are disabled.";
         found.add(Advice, findings::NO_BACKUPS, None, observed);
         return;
     }
@@ -56,8 +57,7 @@ fn check_backups(facts: &Facts, found: &mut Findings) {
         return;
     };
     if is_backup_url_removed(facts) {
-        let observed = "backup.url is no longer set, but backups continue at the last URL. Set it \
-                        again, or end them with `mmapctl backups disable`.";
+        let observed = "backup.url is no longer set, but backups continue at the last URL.";
         found.add(Advice, findings::BACKUP_URL_REMOVED, None, observed);
     }
     if !backups.restorable && !facts.leader().is_some_and(|it| it.raises(Alarm::Backup)) {

@@ -3,6 +3,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::findings::ALL;
+use super::remedies::remedy;
 use super::*;
 use api::health::{BackupEvidence, DiskSpace, HealthFinding, RestoreEvidence, Validity};
 use state::Usage;
@@ -386,6 +387,22 @@ fn every_finding_is_in_the_manual_and_has_a_section_of_the_runbook() {
         assert!(anchors.iter().any(|it| it == kind.section), "the runbook lacks {kind:?}");
         assert!(manual.contains(&format!("`{}`", kind.name)), "the manual lacks {kind:?}");
     }
+}
+
+/// `tests/docs` checks the manual's commands against the programs.
+#[test]
+fn every_finding_has_a_remedy_whose_commands_are_in_the_manual() {
+    let pages = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs"));
+    let read = |page: std::fs::DirEntry| std::fs::read_to_string(page.path()).ok();
+    let manual: String = pages.unwrap().flatten().filter_map(read).collect();
+    for name in ALL.iter().map(|kind| kind.name).chain(ALARMS) {
+        let remedy = remedy(name).unwrap_or_else(|| panic!("{name} has no remedy"));
+        for command in remedy.split('`').skip(1).step_by(2) {
+            assert!(manual.contains(command), "the manual lacks `{command}`");
+        }
+    }
+    let health = after(|it| it.stop(3));
+    assert!(health.findings[0].observed.ends_with("replace it."), "{health:?}");
 }
 
 #[test]
