@@ -21,6 +21,8 @@ COPY benches benches
 COPY tests/sim tests/sim
 COPY crates crates
 COPY src src
+# The dashboard includes it.
+COPY docs/runbook.md docs/
 ARG MMAPD_COMMIT=unknown
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \

@@ -12,6 +12,9 @@ use std::{env, fs};
 
 type Outcome = Result<(), Box<dyn Error>>;
 
+/// The dashboard shows each finding's section of it.
+const RUNBOOK: &str = "../../docs/runbook.md";
+
 fn main() -> Outcome {
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     if Path::new("dist").is_dir() {
@@ -19,12 +22,13 @@ fn main() -> Outcome {
         return list(&fs::canonicalize("dist")?, &out.join("files.rs"));
     }
     // Cargo adds this file to a package.
-    if Path::new("Cargo.toml.orig").exists() {
+    let is_package = Path::new("Cargo.toml.orig").exists();
+    if is_package {
         println!(
             "cargo::warning=this package needs npm: deploy/packages/crates.py makes one that does not"
         );
     }
-    for input in ["page", "bundle.mjs", "package-lock.json", "tsconfig.json"] {
+    for input in ["page", "bundle.mjs", "package-lock.json", "tsconfig.json", RUNBOOK] {
         println!("cargo::rerun-if-changed={input}");
     }
     let files = out.join("files");
@@ -36,7 +40,12 @@ fn main() -> Outcome {
             for input in ["page", "bundle.mjs", "tsconfig.json"] {
                 copy(Path::new(input), &out)?;
             }
-            run(Command::new("node").args(["bundle.mjs", "files"]).current_dir(&out))?;
+            // A package does not contain the manual.
+            let runbook = if is_package { Vec::new() } else { fs::read(RUNBOOK)? };
+            fs::write(out.join("runbook.md"), runbook)?;
+            run(Command::new("node")
+                .args(["bundle.mjs", "files", "runbook.md"])
+                .current_dir(&out))?;
         }
         Err(error) if env::var_os("REQUIRE_DASHBOARD").is_some() => return Err(error),
         Err(error) => {

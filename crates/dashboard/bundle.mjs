@@ -1,18 +1,19 @@
-// Bundles page/ with its libraries into a folder: node bundle.mjs FOLDER
+// Bundles page/ with its libraries into a folder: node bundle.mjs FOLDER [RUNBOOK]
 
 import { copyFileSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
 
-const outdir = process.argv[2];
-if (!outdir) throw new Error("usage: node bundle.mjs FOLDER");
+const [outdir, runbook = "../../docs/runbook.md"] = process.argv.slice(2);
+if (!outdir) throw new Error("usage: node bundle.mjs FOLDER [RUNBOOK]");
 
 /** @type {import("esbuild").BuildOptions} */
 const options = { outdir, bundle: true, minify: true, format: "esm", target: "es2022", legalComments: "none" };
-// The editor and the charts become files of their own, which only their views load.
+const define = { RUNBOOK: JSON.stringify(readFileSync(runbook, "utf8")) };
+// The editor, the charts and the runbook become files of their own, which only their views load.
 const entryPoints = { app: "page/app.tsx", style: "page/styles/all.css" };
-const { metafile } = await build({ ...options, entryPoints, splitting: true, metafile: true });
+const { metafile } = await build({ ...options, entryPoints, define, splitting: true, metafile: true });
 await build({ ...options, entryPoints: { feed: "page/watch/feed.ts" } });
 for (const name of ["index.html", "icon.svg"]) copyFileSync(join("page", name), join(outdir, name));
 

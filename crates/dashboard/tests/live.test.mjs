@@ -56,11 +56,14 @@ scenario("a follower shows the death of the leader, and then of the majority", a
   await inspect(page, "cluster");
   const killed = performance.now();
   await second.kill();
-  await page.waitForFunction(() => document.querySelector('.members:has(.leader) .down[aria-label="Node 2"]'));
+  await page.waitForFunction(() => document.querySelector('.members:has(.leader) .unreachable[aria-label="Node 2"]'));
   t.diagnostic(`the dead leader and the new one were shown after ${Math.round(performance.now() - killed)} ms`);
   await shows(page, ".verdict", /^Unhealthy.*tolerates no voter failure/);
-  await shows(page, ".finding.bad", /member-unreachable.*node 2.*runbook\.md#/);
-  await shows(page, ".member.down", "Diskunknown");
+  await shows(page, ".finding.bad", /member-unreachable.*node 2.*replace it/);
+  await page.locator(".finding.bad", { hasText: "member-unreachable" }).getByText("Runbook").click();
+  await shows(page, ".runbook section", /MmapdMemberDown.*systemctl status mmapd.*docs\/members\.md#/s);
+  await shows(page, ".member.unreachable .tag", "unreachable");
+  await shows(page, ".member.unreachable", "Diskunknown");
   await inspect(page, "dead-node");
   await follow(page, "Load");
   await shows(page, ".notice", "Node 2 returned no statistics");

@@ -1,6 +1,7 @@
 // The verdict and the findings of the server's health checks.
 
 import type { VNode } from "preact";
+import { useState } from "preact/hooks";
 import { type Api, explain } from "../api/http";
 import { clock, plural } from "../format";
 import { Command, CopyCurl, Prose } from "../parts/controls";
@@ -30,7 +31,7 @@ function verdict(): keyof typeof VERDICTS {
   if (silentSince.value) return "unknown";
   if (!health.value) return "checking";
   const last = health.value.report?.verdict ?? "unknown";
-  // The checks wait for a member that hangs. Meanwhile, "healthy" must not stand beside a member that is down.
+  // The checks wait for a member that hangs. Meanwhile, "healthy" must not stand beside an unreachable member.
   return last === "healthy" && isHealthOutdated.value ? "checking" : last;
 }
 
@@ -63,6 +64,22 @@ export function HealthBadge(): VNode | null {
   );
 }
 
+/** Loads the runbook when it is first opened. */
+function Runbook({ reference }: { reference: string }): VNode {
+  const [section, setSection] = useState<VNode>();
+  const load = (): unknown =>
+    import("./RunbookSection").then(
+      ({ RunbookSection }) => setSection(<RunbookSection reference={reference} />),
+      () => setSection(<p>The runbook could not be loaded from this node. See {reference}.</p>),
+    );
+  return (
+    <details class="runbook" onToggle={load}>
+      <summary>Runbook</summary>
+      {section}
+    </details>
+  );
+}
+
 function FindingItem({ name, severity, member, observed, command, runbook }: Finding): VNode {
   const { tone, icon } = SEVERITIES[severity];
   return (
@@ -75,15 +92,14 @@ function FindingItem({ name, severity, member, observed, command, runbook }: Fin
       </div>
       <Prose text={observed} />
       {command && <Command text={command} />}
-      {runbook && (
-        <p class="small">
-          <span class="muted">
-            See <span class="runbook">{runbook}</span>
-          </span>
-        </p>
-      )}
+      {runbook && <Runbook reference={runbook} />}
     </li>
   );
+}
+
+/** Keeps a finding's runbook open while other findings come and go. */
+function keyOf({ name, member }: Finding, earlier: Finding[]): string {
+  return [name, member, earlier.filter((it) => it.name === name && it.member === member).length].join();
 }
 
 export function HealthCard(): VNode {
@@ -98,8 +114,8 @@ export function HealthCard(): VNode {
       </div>
       {now?.findings.length ? (
         <ul>
-          {now.findings.map((finding, at) => (
-            <FindingItem key={at} {...finding} />
+          {now.findings.map((finding, at, all) => (
+            <FindingItem key={keyOf(finding, all.slice(0, at))} {...finding} />
           ))}
         </ul>
       ) : (

@@ -27,6 +27,11 @@ function toneOf(id: number, names: string[]): string {
   return worst ? SEVERITIES[worst.severity].tone : "";
 }
 
+function failuresOf(id: number): string[] {
+  const failures = report()?.findings.filter(({ member, severity }) => member === id && severity === "failure");
+  return [...new Set(failures?.map(({ name }) => name))];
+}
+
 const usedPart = ({ free_bytes, total_bytes }: Api["DiskSpace"]): number => 1 - free_bytes / (total_bytes || 1);
 
 function Disks({ id, disks }: Api["MemberHealth"]): VNode {
@@ -68,8 +73,8 @@ function certificate(resources?: Api["MemberHealth"]): VNode | string {
 export function MemberCard({ member, of, status: last }: Props): VNode {
   const state = stateOf(member, of);
   // A new leader counts from 0 for a member that has not answered it yet.
-  const progress = state === "down" && !member.match_index ? undefined : member;
-  const status = state === "down" ? undefined : last;
+  const progress = state === "unreachable" && !member.match_index ? undefined : member;
+  const status = state === "unreachable" ? undefined : last;
   const resources = report()?.members.find(({ id }) => id === member.id);
   return (
     <article class={`card stack member ${state}`} aria-label={`Node ${member.id}`}>
@@ -77,6 +82,12 @@ export function MemberCard({ member, of, status: last }: Props): VNode {
         <div class="row">
           <h2>Node {member.id}</h2>
           <span class={`tag ${state}`}>{state === "up" ? member.role : state}</span>
+          {state !== "unreachable" &&
+            failuresOf(member.id).map((name) => (
+              <span key={name} class="tag bad">
+                {name}
+              </span>
+            ))}
           {member.id === of.node && <span class="tag">this node</span>}
           <span class="grow" />
           {state === "up" && member.voter && of.leader != null && may("operate") && (

@@ -24,7 +24,7 @@ type Checked = { report?: Api["Health"]; error?: unknown; time: number; lineup: 
 
 export const cluster = signal<Api["ClusterBody"] | null>(null);
 export const health = signal<Checked | null>(null);
-/** Changes when the leader does, or the set of members that are down. */
+/** Changes when the leader does, or the set of unreachable members. */
 const lineup = computed(() =>
   JSON.stringify([cluster.value?.leader, cluster.value?.members.filter((one) => !one.answers).map(({ id }) => id)]),
 );
