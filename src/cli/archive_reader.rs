@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::node::offline::check_database;
 use api::moment;
 use archive::{Archive, Destination, Error, Fault, Progress, Reached, Replayed, Target};
-use client::{BackupsBody, Entry, Reason};
+use client::{BackupsBody, Entry};
 use ctl::signals::{Signals, apart};
 use ctl::{
     ArchiveQuery, ArchiveReader, ArchivedChange, ArchivedKeys, ArchivedPeriod, ArchivedVersion,
@@ -205,11 +205,7 @@ fn archived_change(change: Change, now_ms: u64) -> ArchivedChange {
         entry: entry(&Item { key: &key, record: record.as_record() }, now_ms),
         time_ms: record.wall_ms,
     };
-    let reason = match reason {
-        state::Reason::Request => Reason::Request,
-        state::Reason::Ttl => Reason::Ttl,
-        state::Reason::Lease => Reason::Lease,
-    };
+    let reason = rest::reason_json(reason);
     let (before, after) = (prev.map(version), record.map(version));
     ArchivedChange { revision, time_ms: wall_ms, reason, by, key, before, after }
 }

@@ -103,8 +103,10 @@ fn advice(
             .into();
     };
     if !status.ranges.iter().any(|range| covers(range, when, oldest)) {
+        let is_pending = status.ranges.last().is_some_and(|last| ends_before(last, when));
+        let yet = if is_pending { "yet" } else { "either" };
         return format!(
-            "the archive does not have {wanted} either: `{} backups` shows what it has",
+            "the archive does not have {wanted} {yet}: `{} backups` shows what it has",
             program()
         );
     }
@@ -141,6 +143,11 @@ fn covers(range: &BackupRange, when: When, oldest: u64) -> bool {
     // A range ends with its last write. If it reaches the history, no later write is missing.
     moment::parse_zoned(&range.from).is_ok_and(|from| Some(from) <= when.at)
         && (range.to_revision >= oldest || when.at <= moment::parse_zoned(&range.to).ok())
+}
+
+fn ends_before(range: &BackupRange, when: When) -> bool {
+    when.revision > Some(range.to_revision)
+        || moment::parse_zoned(&range.to).is_ok_and(|to| when.at > Some(to))
 }
 
 /// The command line `args` with further `options`.
@@ -211,6 +218,24 @@ mod tests {
         }
         for (revision, expected) in [(9, false), (10, true), (20, true), (21, false)] {
             assert_eq!(covers(&range, When { revision: Some(revision), at: None }, 30), expected);
+        }
+    }
+
+    #[test]
+    fn a_point_after_the_last_upload_may_still_arrive() {
+        for (revision, at, expected) in [
+            (Some(9), None, "either"),
+            (Some(21), None, "yet"),
+            (None, Some(999), "either"),
+            (None, Some(2_001), "yet"),
+        ] {
+            let status = BackupsBody {
+                url: Some("/backups".into()),
+                ranges: vec![range([10, 20], [1_000, 2_000])],
+                ..BackupsBody::default()
+            };
+            let text = advice(Ok(status), When { revision, at }, 30, &[]);
+            assert!(text.contains(&format!("does not have that point {expected}:")), "{text}");
         }
     }
 

@@ -48,7 +48,7 @@ impl Diff {
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
         if self.when.revision.or(self.when.at).is_none() {
-            return Err(Failure::usage("pass --at TIME or --revision N"));
+            return Err(When::missing());
         }
         let prefix = self.prefix.as_deref().unwrap_or_default().as_bytes();
         let Some(url) = &self.archive.url else {

@@ -43,7 +43,12 @@ impl When {
     }
 
     pub(super) async fn require(self, scope: List) -> Result<u64, Failure> {
-        self.resolve(scope).await?.ok_or_else(|| Failure::usage("pass --at TIME or --revision N"))
+        self.resolve(scope).await?.ok_or_else(Self::missing)
+    }
+
+    /// The error of a command that needs one of the options.
+    pub(super) fn missing() -> Failure {
+        Failure::usage("pass --at TIME or --revision N")
     }
 }
 

@@ -106,9 +106,7 @@ impl Revert {
                 found.push(difference);
             }
             if self.when.revision.is_some() {
-                let last = client.revisions(prefix).before(revision + 1).limit(1);
-                let last = last.await.map_err(unread)?.items;
-                self.mention_undo(last.iter().any(|it| it.revision == revision && it.deletes > 0));
+                self.mention_undo(has_deletion(client, prefix, revision).await);
             }
             return Ok((revision, found));
         };
@@ -184,6 +182,17 @@ impl Revert {
             format!("reverted to revision {revision}, written at revision {}", done.revision);
         Totals::of([&change]).print(common.output, false, &done, &text)
     }
+}
+
+/// Whether `revision` deleted a key with this prefix. `false` if the history cannot tell.
+async fn has_deletion(client: &Client, prefix: &[u8], revision: u64) -> bool {
+    let mut changes = client.diff(prefix, revision - 1, Some(revision));
+    while let Ok(Some(change)) = changes.next().await {
+        if change.to.is_none() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Undoes each difference, unless the old value would have expired by now. With `only_missing`,

@@ -71,39 +71,34 @@ impl Undo {
                 program()
             )));
         }
-        let mut current = Vec::new();
-        let mut deleted_again = BTreeMap::new();
-        for prefix in &prefixes {
-            let own = || changes.iter().filter(|it| key_of(it).starts_with(prefix));
-            let keys: Vec<_> = own().map(key_of).collect();
-            current.extend(current_entries(&client, &keys).await.map_err(unread)?);
-            let deleted: Vec<_> = own().filter(|it| it.to.is_none()).map(key_of).collect();
-            deleted_again.extend(last_changes(&client, &deleted, revision).await.map_err(unread)?);
-        }
         let (mut to_restore, mut skipped) = (Vec::new(), Vec::new());
-        for (change, now) in changes.into_iter().zip(current) {
-            if is_same(now.as_ref(), change.from.as_ref()) {
+        let states =
+            present_states(&client, &prefixes, &changes, revision).await.map_err(unread)?;
+        for (change, now) in changes.into_iter().zip(states) {
+            if is_same(now.entry.as_ref(), change.from.as_ref()) {
                 continue;
             }
-            let key = key_of(&change).clone();
-            let last = now.as_ref().map(|it| it.mod_revision).or(deleted_again.get(&key).copied());
-            let is_as_left = is_same(now.as_ref(), change.to.as_ref());
-            let why = match last.filter(|last| *last != revision) {
-                Some(last) if !is_as_left => format!("changed since, at revision {last}"),
-                None if !is_as_left => "deleted since".to_owned(),
-                Some(last) if !self.ignore_rewrites => {
-                    format!("the same again since revision {last}; --ignore-rewrites undoes it")
-                }
-                Some(_) | None => {
-                    to_restore.push(Difference { from: change.from, to: now });
-                    continue;
-                }
-            };
-            skipped.push((key, why));
+            match self.why_skipped(&change, &now) {
+                Some(why) => skipped.push((key_of(&change).clone(), why)),
+                None => to_restore.push(Difference { from: change.from, to: now.entry }),
+            }
         }
         let mut plan = plan(&client, to_restore, false).await?;
         plan.skipped.extend(skipped);
         plan.run(common, &self.apply, "run the command again").await
+    }
+
+    /// Why undoing the change would overwrite later work, if it would.
+    fn why_skipped(&self, change: &Difference, now: &KeyState) -> Option<String> {
+        let is_as_left = is_same(now.entry.as_ref(), change.to.as_ref());
+        match now.changed_at.filter(|last| *last != self.revision) {
+            Some(last) if !is_as_left => Some(format!("changed since, at revision {last}")),
+            None if !is_as_left => Some("deleted since".to_owned()),
+            Some(last) if !self.ignore_rewrites => {
+                Some(format!("the same again since revision {last}; --ignore-rewrites undoes it"))
+            }
+            Some(_) | None => None,
+        }
     }
 
     /// The prefixes to undo: in order, without overlaps, and at least one.
@@ -147,7 +142,11 @@ impl Undo {
             let is_wanted = prefixes.iter().any(|prefix| change.key.starts_with(prefix));
             if is_wanted { differences.add(change) } else { ControlFlow::Continue(()) }
         };
-        let query = self.archive.query(Some(before), None, KeyRange::ALL);
+        let range = match prefixes {
+            [only] => KeyRange::prefix(only),
+            _ => KeyRange::ALL,
+        };
+        let query = self.archive.query(Some(before), None, range);
         let period = reader.read_changes(url, query, after, &mut visit).await?;
         if let Some(own) = client.cluster_id().filter(|own| !own.continues(&period.cluster)) {
             return Err(Failure::precondition(format!(
@@ -187,6 +186,35 @@ fn is_same(a: Option<&Entry>, b: Option<&Entry>) -> bool {
         (Some(a), Some(b)) => same_content(a, b) && a.lease == b.lease,
         (a, b) => a.is_none() && b.is_none(),
     }
+}
+
+/// A key as it is now.
+struct KeyState {
+    entry: Option<Entry>,
+    /// The revision of its last change, if that is known.
+    changed_at: Option<u64>,
+}
+
+/// The state of each key that `revision` changed, in the order of `changes`.
+async fn present_states(
+    client: &Client,
+    prefixes: &[Bytes],
+    changes: &[Difference],
+    revision: u64,
+) -> Result<Vec<KeyState>, client::Error> {
+    let mut states = Vec::with_capacity(changes.len());
+    for prefix in prefixes {
+        let own = || changes.iter().filter(|it| key_of(it).starts_with(prefix));
+        let keys: Vec<_> = own().map(key_of).collect();
+        let entries = current_entries(client, &keys).await?;
+        let deleted: Vec<_> = own().filter(|it| it.to.is_none()).map(key_of).collect();
+        let deleted_again = last_changes(client, &deleted, revision).await?;
+        states.extend(keys.into_iter().zip(entries).map(|(key, entry)| {
+            let written_at = entry.as_ref().map(|it| it.mod_revision);
+            KeyState { entry, changed_at: written_at.or(deleted_again.get(key).copied()) }
+        }));
+    }
+    Ok(states)
 }
 
 /// The entry of each of the sorted `keys`. Pages grow while they contain wanted keys, so a dense

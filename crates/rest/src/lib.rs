@@ -14,3 +14,4 @@ pub mod ui;
 
 pub use app_openapi::app_openapi;
 pub use openapi::{client_openapi, openapi};
+pub use routes::history::reason_json;

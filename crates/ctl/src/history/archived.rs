@@ -8,7 +8,9 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 
 use super::{History, LIMIT, print_end, print_revisions, print_versions};
-use crate::{ArchiveReader, ArchivedChange, ArchivedVersion, Failure, Output, show};
+use crate::{
+    ArchiveReader, ArchivedChange, ArchivedPeriod, ArchivedVersion, Failure, Output, show,
+};
 use api::encoding::encode_key;
 use api::moment::{self, format_time};
 use client::{Change, ChangeKind, DatedHistory, Entry, PastRevision, Reason, RevisionPage};
@@ -30,56 +32,44 @@ pub(super) async fn list(
         show::aside(&format!("reading the changes up to {}", moment::local(at)));
     }
     let key = options.key.as_bytes();
-    let range = if options.prefix { KeyRange::prefix(key) } else { KeyRange::key(key) };
     let limit = usize::try_from(options.limit.unwrap_or(LIMIT)).unwrap_or(usize::MAX);
-    let (mut summaries, mut versions) = (Newest::new(limit), Newest::new(limit));
-    let mut visit = |change: ArchivedChange| {
-        if options.at.is_some_and(|at| change.time_ms > at) {
-            return ControlFlow::Break(());
-        }
-        if options.prefix {
-            summaries.count(change)
-        } else {
-            versions.add(change)
-        }
-        ControlFlow::Continue(())
-    };
-    let (query, to) = (options.archive.query(None, None, range), options.before.map(|it| it - 1));
-    let period = reader.read_changes(url, query, to, &mut visit).await?;
-    let since = moment::utc(period.from_ms);
-    show::aside(&format!("read all changes in the archive {period}"));
     let next_before = if options.prefix {
-        let next_before = summaries.next_before(|it| it.revision);
-        let items = summaries.into_newest_first().map(Summary::finish).collect();
-        let page = RevisionPage {
-            revision: period.to,
-            items,
-            more: next_before.is_some(),
-            next_before,
-            oldest_revision: period.from,
-        };
-        print_revisions(&page, Some(&since), output)?;
-        next_before
+        let mut summaries = Newest::new(limit);
+        let range = KeyRange::prefix(key);
+        let period = read(options, url, reader, range, |it| summaries.count(it)).await?;
+        summaries.print_as_revisions(&period, output)?
     } else {
+        let mut versions = Newest::new(limit);
+        let period = read(options, url, reader, KeyRange::key(key), |it| versions.add(it)).await?;
         if versions.rows.is_empty() {
             let key = show::text(key);
             return Err(Failure::not_found(format!("{key:?} did not change in that period")));
         }
-        let mut past = DatedHistory::default();
-        past.history.revision = period.to;
-        past.history.oldest_revision = period.from;
-        past.history.next_before = versions.next_before(|it| it.change.revision);
-        past.complete_since = Some(since);
-        for Version { change, time_ms, by } in versions.into_newest_first() {
-            past.history.changes.push(change);
-            past.times.push(format_time(time_ms));
-            past.by.push(by);
-        }
-        print_versions(&past, output)?;
-        past.history.next_before
+        versions.print_as_versions(&period, output)?
     };
     print_end(next_before, None, output);
     Ok(())
+}
+
+/// Passes the range's changes to `add`, up to `--at` or `--before`.
+async fn read(
+    options: &History,
+    url: &str,
+    reader: &dyn ArchiveReader,
+    range: KeyRange,
+    mut add: impl FnMut(ArchivedChange),
+) -> Result<ArchivedPeriod, Failure> {
+    let mut visit = |change: ArchivedChange| {
+        if options.at.is_some_and(|at| change.time_ms > at) {
+            return ControlFlow::Break(());
+        }
+        add(change);
+        ControlFlow::Continue(())
+    };
+    let (query, to) = (options.archive.query(None, None, range), options.before.map(|it| it - 1));
+    let period = reader.read_changes(url, query, to, &mut visit).await?;
+    show::aside(&format!("read all changes in the archive {period}"));
+    Ok(period)
 }
 
 /// The newest rows that fit the limits, oldest first, each with its bytes of values.
@@ -138,6 +128,26 @@ impl Newest<Version> {
             Change { prev_revision, reason, ..version(key, revision, after.map(|it| it.entry)) };
         let bytes = change.value.len();
         self.push(Version { change, time_ms, by }, bytes);
+    }
+
+    /// Returns the value of `--before` that continues the list.
+    fn print_as_versions(
+        self,
+        period: &ArchivedPeriod,
+        output: Output,
+    ) -> Result<Option<u64>, Failure> {
+        let mut past = DatedHistory::default();
+        past.history.revision = period.to;
+        past.history.oldest_revision = period.from;
+        past.history.next_before = self.next_before(|it| it.change.revision);
+        past.complete_since = Some(moment::utc(period.from_ms));
+        for Version { change, time_ms, by } in self.into_newest_first() {
+            past.history.changes.push(change);
+            past.times.push(format_time(time_ms));
+            past.by.push(by);
+        }
+        print_versions(&past, output)?;
+        Ok(past.history.next_before)
     }
 }
 
@@ -211,5 +221,23 @@ impl Newest<Summary> {
         } else if key > summary.last {
             summary.last = key;
         }
+    }
+
+    /// Returns the value of `--before` that continues the list.
+    fn print_as_revisions(
+        self,
+        period: &ArchivedPeriod,
+        output: Output,
+    ) -> Result<Option<u64>, Failure> {
+        let next_before = self.next_before(|it| it.revision);
+        let page = RevisionPage {
+            revision: period.to,
+            items: self.into_newest_first().map(Summary::finish).collect(),
+            more: next_before.is_some(),
+            next_before,
+            oldest_revision: period.from,
+        };
+        print_revisions(&page, Some(&moment::utc(period.from_ms)), output)?;
+        Ok(next_before)
     }
 }

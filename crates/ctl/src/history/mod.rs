@@ -77,19 +77,7 @@ impl History {
             older_value = replacing.map(|change| change.revision - 1);
             (past.history.next_before, past.history.oldest_revision, past.complete_since)
         };
-        let end = (oldest > 0).then(|| {
-            let since = since
-                .map(|time| format!(", and is complete since {}", show::text(time.as_bytes())));
-            let value = older_value.filter(|revision| *revision >= oldest).map(|revision| {
-                format!("`get --revision {revision}` reads the value before these changes, and ")
-            });
-            format!(
-                "the history begins after revision {oldest}{}; {}--from URL reads older changes \
-                 from continuous backups",
-                since.unwrap_or_default(),
-                value.unwrap_or_default()
-            )
-        });
+        let end = (oldest > 0).then(|| describe_start(oldest, since, older_value));
         print_end(next_before, end, common.output);
         Ok(())
     }
@@ -118,6 +106,22 @@ async fn revisions(
         all.complete_since = next.complete_since;
     }
     Ok((all.page, all.complete_since))
+}
+
+/// Says where the history begins, and how to read what came before. `older_value` is the last
+/// revision with the value that the oldest listed change replaced.
+fn describe_start(oldest: u64, complete_since: Option<String>, older_value: Option<u64>) -> String {
+    let since = complete_since
+        .map(|time| format!(", and is complete since {}", show::text(time.as_bytes())));
+    let value = older_value.filter(|revision| *revision >= oldest).map(|revision| {
+        format!("`get --revision {revision}` reads the value before these changes, and ")
+    });
+    format!(
+        "the history begins after revision {oldest}{}; {}--from URL reads older changes from \
+         continuous backups",
+        since.unwrap_or_default(),
+        value.unwrap_or_default()
+    )
 }
 
 /// Says why the table ends where it does. JSON has fields for that.

@@ -40,7 +40,9 @@ const LIMIT: u64 = 100;
 /// values.
 const PAGE_BYTES: usize = 2 << 20;
 
-pub(super) fn reason_json(reason: state::Reason) -> Reason {
+/// The reason for a change, as the API names it.
+#[must_use]
+pub fn reason_json(reason: state::Reason) -> Reason {
     match reason {
         state::Reason::Request => Reason::Request,
         state::Reason::Ttl => Reason::Ttl,
