@@ -48,8 +48,12 @@ PROGRAMS = ("mmapd", "mmapctl")
 AUTHORITIES = pathlib.Path("/usr/share/ca-certificates/mozilla")
 LICENCES = ("LICENSE", "LICENSE-APACHE", "LICENSE-MIT")
 # The manual, and the files that operators need with it. They keep their paths.
-DOCUMENTS = ("README.md", "config.toml", "docs", "deploy/README.md", "deploy/grafana/mmapd.json", "deploy/haproxy",
-             "deploy/prometheus/alerts.yml", "deploy/prometheus/prometheus.yml", "deploy/systemd", "deploy/tokens.toml")
+DOCUMENTS = ("README.md", "CHANGELOG.md", "FORMATS.md", "SECURITY.md", "config.toml", "docs", "clients/python/README.md",
+             "clients/typescript/README.md", "deploy/README.md", "deploy/grafana/mmapd.json", "deploy/haproxy",
+             "deploy/helm/mmapd/values.yaml", "deploy/prometheus/alerts.yml", "deploy/prometheus/prometheus.yml",
+             "deploy/systemd", "deploy/tokens.toml")
+# A relative link in Markdown: its text, and its path without the anchor.
+LINK = re.compile(r"\[([^\[\]]+)\]\(([\w./-]+)(?:#[\w-]+)?\)")
 # For each system and architecture: the wheel's platform tags, and npm's `os` and `cpu`.
 # A static binary runs with any C library.
 PLATFORMS = {
@@ -224,9 +228,20 @@ def notices(linked: list[dict[str, Any]]) -> str:
 # The packages
 
 
+def without_dead_links(page: str, shipped: list[str]) -> str:
+    """The page's text. A link to a file that is not shipped becomes the file's path in the repository."""
+
+    def replace(link: re.Match[str]) -> str:
+        target = os.path.normpath(os.path.join(os.path.dirname(page), link[2]))
+        return link[0] if target in shipped else f"{link[1]} (`{target}` in the repository)"
+
+    return LINK.sub(replace, (ROOT / page).read_text(encoding="utf-8"))
+
+
 def documents() -> dict[str, bytes]:
     paths = run("git", "ls-files", "--", *DOCUMENTS).splitlines()
-    return {path: (ROOT / path).read_bytes() for path in paths}
+    return {path: without_dead_links(path, paths).encode() if path.endswith(".md") else (ROOT / path).read_bytes()
+            for path in paths}
 
 
 def program_entries(directory: str, folder: pathlib.Path) -> list[Entry]:
@@ -241,7 +256,6 @@ def licence_entries(directory: str, third_party: str) -> list[Entry]:
 def tarball(release: Release, folder: pathlib.Path, third_party: str) -> None:
     top = release.name
     entries = [Entry(top, 0o755), *program_entries(top, folder), *licence_entries(top, third_party)]
-    entries.append(Entry(f"{top}/CHANGELOG.md", 0o644, (ROOT / "CHANGELOG.md").read_bytes()))
     entries += [Entry(f"{top}/{path}", 0o644, content) for path, content in documents().items()]
     (OUT / f"{top}.tar.gz").write_bytes(pack(archive(entries, release.time)))
 

@@ -21,7 +21,7 @@ import threading
 import urllib.request
 from typing import Any
 
-from tests.docs import readme
+from tests.docs import readme, structure
 from tests.support.commands import ROOT, TIMEOUT, Running, isolated, raise_loopback, run
 
 PACKAGES = ROOT / "target/packages"
@@ -85,14 +85,16 @@ def programs(work: pathlib.Path) -> pathlib.Path:
 
 
 def check_documents(folder: pathlib.Path, work: pathlib.Path) -> None:
-    """Both packages have every page that the programs' messages name, and the files for monitoring."""
+    """Both packages have every page that the programs' messages name, and the files for monitoring. Their links resolve."""
     run("dpkg-deb", "--extract", one("*.deb"), work / "deb")
     named = set(re.findall(r"\bdocs/[a-z-]+\.md", run("strings", folder / "mmapd", folder / "mmapctl")))
     need("docs/runbook.md" in named, f"the programs name only {named}")
-    for path in sorted({*named, "config.toml", "deploy/prometheus/alerts.yml", "deploy/systemd/mmapd.service"}):
-        for root in (folder, work / "deb/usr/share/doc/mmapd"):
+    for root in (folder, work / "deb/usr/share/doc/mmapd"):
+        for path in sorted({*named, "CHANGELOG.md", "config.toml", "deploy/prometheus/alerts.yml", "deploy/systemd/mmapd.service"}):
             need((root / path).is_file(), f"{root} lacks {path}")
-    need((folder / "CHANGELOG.md").is_file(), "the tarball lacks the changelog, which has the upgrade steps")
+        files = {str(file.relative_to(root)): file.read_bytes() for file in root.rglob("*") if file.is_file()}
+        dead = "\n".join(structure.dead_links(files))
+        need(not dead, f"{root}:\n{dead}")
 
 
 def components(folder: pathlib.Path) -> None:

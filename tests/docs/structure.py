@@ -1,10 +1,15 @@
-"""Checks the manual's size, and the links that lead into it from outside:  python3 -m tests.docs.structure"""
+"""Checks the manual's size, the links that lead into it from outside, and the links of its packaged copy.
 
+    python3 -m tests.docs.structure
+"""
+
+import os
 import re
 import sys
 from collections.abc import Iterator
 
-from tests.docs.docs_check import ROOT, RUNBOOK, anchors, slug
+from deploy.packages import build
+from tests.docs.docs_check import DEFINITION, LINK, ROOT, RUNBOOK, anchors, prose, slug
 
 MAX_PAGES = 24
 # Counted like `wc -w`, with examples and tables.
@@ -53,6 +58,21 @@ def current_links() -> Iterator[str]:
                 yield f"{path.relative_to(ROOT)}: there is no {page} {anchor or title}"
 
 
+def dead_links(files: dict[str, bytes]) -> Iterator[str]:
+    """The relative links that do not resolve among a package's files, which are given by path."""
+    pages = {path: content.decode() for path, content in files.items() if path.endswith(".md")}
+    known = {path: anchors(text) for path, text in pages.items()}
+    for page, text in pages.items():
+        for number, line, _ in prose(text):
+            for link in LINK.findall(line) + DEFINITION.findall(line):
+                if re.match(r"[a-z][a-z0-9+.-]*:", link):
+                    continue
+                path, _, anchor = link.partition("#")
+                target = os.path.normpath(os.path.join(os.path.dirname(page), path)) if path else page
+                if target not in files or (anchor and target in known and anchor not in known[target]):
+                    yield f"{page}:{number}: {link} does not resolve in the packaged manual"
+
+
 def findings() -> Iterator[str]:
     """Each finding of `mmapctl health` links to a section of the runbook. Unless it is an alarm, the section names it."""
     sections = {slug(text.partition("\n")[0]): text for text in re.split(r"\n##+ ", read(RUNBOOK))}
@@ -69,4 +89,4 @@ def findings() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join([*size(), *released_links(), *current_links(), *findings()]) or 0)
+    sys.exit("\n".join([*size(), *released_links(), *current_links(), *dead_links(build.documents()), *findings()]) or 0)
