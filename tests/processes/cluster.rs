@@ -663,7 +663,9 @@ fn a_clean_store_is_not_accused() {
 fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     const LEN: usize = 8 << 20;
     const OVERWRITES: u8 = 20;
-    let tuning = "[limits]\nvalue = \"8MiB\"\n[storage]\ncheckpoint_interval = \"200ms\"\nhistory_bytes = \"1MiB\"\n";
+    // On a busy machine, the overwrites outlast the default write timeout.
+    let tuning = "[limits]\nvalue = '8MiB'\n[http]\nwrite_timeout = '10m'\n\
+                  [storage]\ncheckpoint_interval = '200ms'\nhistory_bytes = '1MiB'\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
     let mut client = node.client().with_timeout(support::process::PATIENCE);
@@ -701,6 +703,7 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     let end = seen.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;
     let head = String::from_utf8_lossy(&seen[..end]).to_ascii_lowercase();
     assert!(head.contains(&format!("content-length: {LEN}\r\n")), "{head}");
+    assert_eq!(seen.len() - end, LEN, "the response is complete");
     assert!(seen[end..] == value(0), "not one byte of a newer value");
 
     // Nobody reads now: the next values go where the last ones were.

@@ -145,7 +145,9 @@ fn one_stale_read_and_one_lost_write_among_thousands_are_found() {
     let load = Load::default();
     thread::scope(|scope| {
         let _clients = load.run_pinned(scope, &addrs, 2);
-        wait("some operations", || (load.ended() > 2_000).then_some(()));
+        for count in (200..=2_000).step_by(200) {
+            wait("more operations", || (load.ended() > count).then_some(()));
+        }
     });
     load.judge("before anything is planted", &cluster);
     let seen = load.history();

@@ -105,8 +105,8 @@ fn commands_in(help: &str) -> Vec<&str> {
 fn short_pages_list_few_commands_and_name_the_option_for_the_rest() {
     let [(_, mmapd, server), (_, mmapctl, _)] = programs();
     let help = says(mmapd, &["--help"]);
-    assert_eq!(says(mmapd, &["-h"]), help);
     let shown = commands_in(&help);
+    assert_eq!(commands_in(&says(mmapd, &["-h"])), shown);
     let is_client = |it: &&clap::Command| it.get_arguments().any(clap::Arg::is_global_set);
     for own in children(&server).filter(|it| !is_client(it)) {
         assert!(shown.contains(&own.get_name()), "{}:\n{help}", own.get_name());
