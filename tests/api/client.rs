@@ -784,10 +784,14 @@ fn a_lost_quorum_is_reported_even_if_the_last_attempt_reaches_no_node() {
     cluster.nodes[leader].kill();
     let survivor = &cluster.nodes[1 - leader];
     wait("the leader is missed", || survivor.status()?["leader"].is_null().then_some(()));
-    let urls = [survivor, &cluster.nodes[leader]].map(|node| format!("http://{}", node.addr));
-    let client = Client::builder(urls).attempts(2).build().expect("URLs");
-    let error = run(client.leader()).expect_err("there is no quorum");
-    assert!(error.is("no-leader"), "{error}");
+    // The kernel accepts the connection, but the request gets no response.
+    let hung = TcpListener::bind("127.0.0.1:0").expect("a port");
+    for lost in [cluster.nodes[leader].addr, hung.local_addr().expect("bound")] {
+        let urls = [survivor.addr, lost].map(|addr| format!("http://{addr}"));
+        let client = Client::builder(urls).attempts(2).build().expect("URLs");
+        let error = run(client.leader()).expect_err("there is no quorum");
+        assert!(error.is("no-leader"), "{error}");
+    }
 }
 
 #[test]

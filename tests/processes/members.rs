@@ -160,7 +160,10 @@ fn the_second_member_votes_with_the_third_or_when_it_is_told_to() {
     second.kill();
     wait("no leader, and it says who is missing", || {
         let reply = first.client().ask("PUT", "/v1/keys/a?timeout=200ms", &[], b"1").ok()?;
-        reply.text().contains("no response from the members with id 2").then_some(())
+        reply
+            .text()
+            .contains("no quorum: this node reaches 1 of 2 voters; unreachable members: 2")
+            .then_some(())
     });
 }
 

@@ -127,9 +127,9 @@ impl<'a> Retries<'a> {
             }
             tokio::time::sleep(rest).await;
         };
-        // Without a quorum, a surviving node explains the failure better than a dead one.
-        let survivor =
-            leaderless.into_values().next().filter(|_| matches!(last, Error::Unreachable(_)));
+        // Without a quorum, a surviving node explains the failure better than a dead or hung one.
+        let has_no_response = matches!(last, Error::Unreachable(_) | Error::Broken(_));
+        let survivor = leaderless.into_values().next().filter(|_| has_no_response);
         Err(keep_unknown_outcome(survivor.unwrap_or(last), self.unknown))
     }
 

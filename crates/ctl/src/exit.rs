@@ -178,6 +178,8 @@ fn advice(error: &Error) -> Option<&'static str> {
         Some(if uses_tls { START_THE_CLUSTER } else { START_A_NODE })
     } else if error.is("unauthenticated") {
         Some("Pass a valid token with --token or MMAPD_TOKEN, or with --cert and --key.")
+    } else if error.is("no-leader") {
+        Some("`mmapctl health` shows the cause and the remedy.")
     } else if error.is("forbidden") {
         Some("`mmapctl whoami` lists the token's permissions.")
     } else {

@@ -137,8 +137,8 @@ pub struct Common {
     /// The endpoints that the context has learned since the login.
     #[arg(skip)]
     learned: Vec<String>,
-    /// Give up after this time, such as 500ms or 1m30s [default: 30s, or 1s if no node is
-    /// reachable].
+    /// Stop retrying after this time, such as 500ms or 1m30s; the last attempt may end later
+    /// [default: 30s, or 1s if no node is reachable].
     #[arg(long, global = true, value_name = "TIME", value_parser = endpoints::parse_time)]
     timeout: Option<Duration>,
     /// The output format.

@@ -328,7 +328,7 @@ impl Exchange {
         }
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());
-            name_unreachable(&error, &mut problem, &context.node().status().silent);
+            name_unreachable(&error, &mut problem, &context.node().status());
             if let Some(Advice(advice)) = response.extensions().get() {
                 problem.detail += &format!("; {advice}");
             }

@@ -7,6 +7,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use api::answers::Problem;
+use replica::node::Status;
 use service::{ApiError, HistoryStart};
 
 /// An [`ApiError`] as the result of a handler. The service's own type cannot implement axum's traits.
@@ -248,11 +249,19 @@ pub fn write_problem(problem: &Problem, response: &mut Response) {
 }
 
 /// Adds the unreachable members to the detail, if they may be why there is no leader.
-pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, silent: &[u64]) {
-    if matches!(error, ApiError::NoLeader(_) | ApiError::NoCluster(_)) && !silent.is_empty() {
-        let ids: Vec<String> = silent.iter().map(u64::to_string).collect();
-        problem.detail += &format!("; no response from the members with id {}", ids.join(", "));
+pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, status: &Status) {
+    let unreachable = &status.silent;
+    if !matches!(error, ApiError::NoLeader(_) | ApiError::NoCluster(_)) || unreachable.is_empty() {
+        return;
     }
+    let voters = status.members.iter().filter(|it| it.voter);
+    let reached = voters.clone().filter(|it| !unreachable.contains(&it.id)).count();
+    let voters = voters.count();
+    if 2 * reached <= voters {
+        problem.detail += &format!("; no quorum: this node reaches {reached} of {voters} voters");
+    }
+    let ids: Vec<String> = unreachable.iter().map(u64::to_string).collect();
+    problem.detail += &format!("; unreachable members: {}", ids.join(", "));
 }
 
 /// The `ETag` of a revision.
