@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use api::text::read_text;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 use ctl::signals::{Signals, apart};
@@ -148,7 +149,7 @@ fn parse(args: &[OsString]) -> Result<Cli, ExitCode> {
     let with_help = || help::with_pages(own_parser(), own_parser(), length);
     let mut matches = command
         .try_get_matches_from_mut(args)
-        .map_err(|error| report(&help::complete(error, with_help, args)))?;
+        .map_err(|error| report(&with_dash_tip(help::complete(error, with_help, args))))?;
     if let Some(name) = misplaced_secret(&command, &matches) {
         let why = "expected a file path, but this looks like a key or token, or has a line break";
         return Err(Failure::usage(format!("{name}: {why}")).report());
@@ -164,6 +165,20 @@ fn without_empty_variable(arg: Arg) -> Arg {
     };
     let is_empty = value.is_some_and(is_blank);
     if is_empty { arg.env(None::<&'static str>) } else { arg }
+}
+
+/// clap takes a value such as `-5s` for short options, and its tip names only the first of them.
+fn with_dash_tip(mut error: clap::Error) -> clap::Error {
+    let is_number = |arg: &String| {
+        arg.strip_prefix('-')
+            .is_some_and(|it| it.starts_with(|it: char| it == '.' || it.is_ascii_digit()))
+    };
+    if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(arg)) if is_number(arg))
+    {
+        let tip = "write -- before a value that begins with -".into();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+    }
+    error
 }
 
 /// Prints the parser's help or usage error.

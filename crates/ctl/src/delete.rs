@@ -6,8 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::json;
 
-use super::keys::{Fence, no_key};
+use super::keys::{Fence, no_key_or_folder};
 use super::past::only;
+use super::prefix::key_or_prefix;
 use super::{Common, Failure, Output, advice, plan, show};
 use client::Client;
 
@@ -49,17 +50,14 @@ enum Selection<'a> {
 
 impl Del {
     fn selection(&self) -> Result<Selection<'_>, Failure> {
-        match (&self.prefix, &self.key) {
-            (Some(Some(prefix)), None) | (Some(None), Some(prefix)) if prefix.is_empty() => {
+        let prefix = self.prefix.as_ref().map(Option::as_ref);
+        match key_or_prefix(self.key.as_ref(), prefix).map_err(Failure::usage)? {
+            Some((prefix, true)) if prefix.is_empty() => {
                 Err(Failure::usage("the empty prefix matches every key: pass --all to confirm"))
             }
-            (Some(Some(prefix)), None) | (Some(None), Some(prefix)) => {
-                Ok(Selection::Prefix(prefix.as_bytes()))
-            }
-            (Some(Some(_)), Some(_)) => Err(Failure::usage("give a key or --prefix, not both")),
-            (Some(None), None) => Err(Failure::usage("--prefix requires a value")),
-            (None, Some(key)) => Ok(Selection::Key(key.as_bytes())),
-            (None, None) => Ok(match self.range.as_deref() {
+            Some((prefix, true)) => Ok(Selection::Prefix(prefix.as_bytes())),
+            Some((key, false)) => Ok(Selection::Key(key.as_bytes())),
+            None => Ok(match self.range.as_deref() {
                 Some([start, end]) => Selection::Range(start.as_bytes(), end.as_bytes()),
                 _ => Selection::All,
             }),
@@ -78,7 +76,9 @@ impl Del {
                 if let Some(revision) = self.if_revision {
                     delete = delete.if_revision(revision);
                 }
-                Some(delete.await?).filter(|done| done.deleted > 0).ok_or_else(|| no_key(key))?
+                Some(delete.await?)
+                    .filter(|done| done.deleted > 0)
+                    .ok_or_else(|| no_key_or_folder(key))?
             }
             Selection::Prefix(prefix) => client.delete_prefix(prefix).await?,
             Selection::Range(start, end) => client.delete_range(start, end).await?,
@@ -111,7 +111,7 @@ async fn preview(client: &Client, selection: Selection<'_>, output: Output) -> R
         deletes += 1;
     }
     if let (Selection::Key(key), 0) = (selection, deletes) {
-        return Err(no_key(key));
+        return Err(no_key_or_folder(key));
     }
     let summary = json!({"deletes": deletes, "dry_run": true});
     show::either(output, &summary, || format!("dry run: {deletes} to delete"))

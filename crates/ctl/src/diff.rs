@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
-use std::ffi::OsString;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 
@@ -13,6 +12,7 @@ use super::archives::FromArchive;
 use super::history::author;
 use super::past::When;
 use super::plan::same_content;
+use super::prefix::Prefix;
 use super::{ArchiveReader, ArchivedChange, Common, Failure, Output, advice, show};
 use client::{AttributedDifference, Difference, Entry};
 use keyrange::KeyRange;
@@ -22,12 +22,10 @@ const ROWS: usize = 1000;
 
 /// Show the keys that changed since an earlier time or revision.
 #[derive(Args, Debug)]
+#[command(mut_arg("prefix", |it| it.help("Compare only keys with this prefix [default: all keys]")))]
 pub struct Diff {
-    /// Compare only keys with this prefix; without it, all keys.
-    prefix: Option<OsString>,
-    /// Accepted as in `revert`; the argument is always a prefix.
-    #[arg(long = "prefix", requires = "prefix")]
-    _is_prefix: bool,
+    #[command(flatten)]
+    prefix: Prefix,
     #[command(flatten)]
     when: When,
     /// Compare with this revision instead of the newest.
@@ -50,7 +48,7 @@ impl Diff {
         if self.when.revision.or(self.when.at).is_none() {
             return Err(When::missing());
         }
-        let prefix = self.prefix.as_deref().unwrap_or_default().as_bytes();
+        let prefix = self.prefix.get()?.unwrap_or_default().as_bytes();
         let Some(url) = &self.archive.url else {
             return advice::or_archive(self.in_history(common, prefix).await, common, self.when)
                 .await;

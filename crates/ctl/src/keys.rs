@@ -13,6 +13,7 @@ use clap::{Args, ValueEnum};
 use super::endpoints::parse_time;
 use super::lists::Ls;
 use super::past::{When, only};
+use super::prefix::KeyOrPrefix;
 use super::show;
 use super::{Common, Failure, Output};
 use client::{Client, Consistency};
@@ -67,12 +68,10 @@ fn fence(text: OsString) -> Result<(Vec<u8>, u64), String> {
 
 /// Read a key.
 #[derive(Args, Debug)]
+#[command(mut_arg("prefix", |it| it.help("Print all keys with this prefix, and their values")))]
 pub struct Get {
-    /// The key.
-    key: OsString,
-    /// Print all keys with this prefix, and their values.
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    target: KeyOrPrefix,
     /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     consistency: Fresh,
@@ -83,18 +82,19 @@ pub struct Get {
 impl Get {
     /// Prints the value or, as JSON, also the metadata.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        if self.prefix {
-            let all = Ls::with_values(&self.key, self.consistency, self.when);
+        let key = self.target.name.as_bytes();
+        if self.target.is_prefix {
+            let all = Ls::with_values(&self.target.name, self.consistency, self.when);
             return all.run(common).await;
         }
         let client = common.client()?;
-        let mut get = client.get(self.key.as_bytes()).consistency(self.consistency.into());
-        let scope = only(&client, self.key.as_bytes()).consistency(self.consistency.into());
+        let mut get = client.get(key).consistency(self.consistency.into());
+        let scope = only(&client, key).consistency(self.consistency.into());
         if let Some(revision) = self.when.resolve(scope).await? {
             get = get.at_revision(revision);
         }
         let entry = get.await.map_err(Failure::of_read)?;
-        let entry = entry.ok_or_else(|| no_key(self.key.as_bytes()))?;
+        let entry = entry.ok_or_else(|| no_key_or_folder(key))?;
         if common.output == Output::Json {
             return show::json(&entry);
         }
@@ -119,6 +119,16 @@ impl Get {
 
 pub(super) fn no_key(key: &[u8]) -> Failure {
     Failure::not_found(format!("there is no key {:?}", show::text(key)))
+}
+
+/// Like [`no_key`], for a command that has `--prefix`.
+pub(super) fn no_key_or_folder(key: &[u8]) -> Failure {
+    let failure = no_key(key);
+    if key.ends_with(b"/") {
+        failure.more("add --prefix for the keys in a folder")
+    } else {
+        failure
+    }
 }
 
 /// Write a key.

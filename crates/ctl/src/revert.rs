@@ -1,7 +1,6 @@
 //! `mmapctl revert`: writes earlier values back, from the history or from an archive.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::archives::FromArchive;
 use super::keys::no_key;
 use super::past::{When, only};
 use super::plan::{Apply, Change, Plan, Totals, same_content};
+use super::prefix::KeyOrPrefix;
 use super::{ArchiveQuery, ArchiveReader, ArchivedKeys, Common, Failure, advice, show};
 use client::{ChangeKind, Client, Difference, Entry};
 use keyrange::KeyRange;
@@ -23,12 +23,13 @@ const EXISTS: &str = "it exists";
 /// Restore a key or a prefix to an earlier time or revision.
 #[derive(Args, Debug)]
 #[command(mut_group("When", |group| group.required(true)))]
+#[command(mut_arg("key", |it| it.help("The key; it keeps its current lease or time to live")))]
+#[command(mut_arg("prefix", |it| {
+    it.help("Restore all keys with this prefix, and delete those that were created since")
+}))]
 pub struct Revert {
-    /// The key; it keeps its current lease or time to live.
-    key: OsString,
-    /// Restore all keys with this prefix, and delete those that were created since.
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    target: KeyOrPrefix,
     /// Restore only keys that do not exist now; never overwrite or delete a key.
     #[arg(long)]
     only_missing: bool,
@@ -57,8 +58,8 @@ impl Revert {
         if self.when.revision == Some(0) {
             return Err(Failure::usage("--revision must be at least 1"));
         }
-        let (client, key) = (self.apply.fence.client(common)?, self.key.as_bytes());
-        if !self.prefix {
+        let (client, key) = (self.apply.fence.client(common)?, self.target.name.as_bytes());
+        if !self.target.is_prefix {
             return self.one_key(common, &client, reader, key).await;
         }
         if key.is_empty() {

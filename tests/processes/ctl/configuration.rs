@@ -161,7 +161,12 @@ fn a_prefix_may_be_an_option() {
     let before = ctl.json(&["put", "first", "0"])["revision"].to_string();
     ctl.says(&["put", "other", "1"]);
     ctl.says(&["put", "app/a", "2"]);
-    for command in [&["ls"][..], &["du"], &["watch", "-n=1", "--after", &before]] {
+    for command in [
+        &["ls"][..],
+        &["du"],
+        &["watch", "-n=1", "--after", &before],
+        &["diff", "--revision", &before],
+    ] {
         let expected = ctl.says(&[command, &["app/"]].concat());
         assert_ne!(ctl.says(command), expected);
         for prefix in [&["--prefix", "app/"][..], &["--prefix=app/"], &["app/", "--prefix"]] {
@@ -169,6 +174,28 @@ fn a_prefix_may_be_an_option() {
         }
         assert_eq!(ctl.fails(&[command, &["--prefix"]].concat()).0, USAGE);
     }
+    for command in [
+        &["get"][..],
+        &["history"],
+        &["revert", "--dry-run", "--revision", &before],
+        &["del", "--dry-run"],
+    ] {
+        for prefix in [&["--prefix", "app/"][..], &["--prefix=app/"], &["app/", "--prefix"]] {
+            let output = ctl.says(&[command, prefix].concat());
+            assert!(output.contains("app/a") && !output.contains("other"), "{command:?}: {output}");
+        }
+        for wrong in [&[][..], &["--prefix"], &["other", "--prefix=app/"]] {
+            assert_eq!(ctl.fails(&[command, wrong].concat()).0, USAGE, "{command:?} {wrong:?}");
+        }
+    }
+    for command in ["get", "del"] {
+        has(&ctl.fails(&[command, "app/"]).1, "add --prefix");
+    }
+    let (code, error) = ctl.fails(&["put", "n", "-5s"]);
+    assert!(
+        code == USAGE && error.contains("write -- before") && !error.contains("-- -5"),
+        "{error}"
+    );
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_str().expect("text");
     has(&ctl.says(&["sync", path, "--prefix", "app", "--once"]), "write a\n");

@@ -31,9 +31,9 @@ pub(super) async fn list(
     if let Some(at) = options.at {
         show::aside(&format!("reading the changes up to {}", moment::local(at)));
     }
-    let key = options.key.as_bytes();
+    let key = options.target.name.as_bytes();
     let limit = usize::try_from(options.limit.unwrap_or(LIMIT)).unwrap_or(usize::MAX);
-    let next_before = if options.prefix {
+    let next_before = if options.target.is_prefix {
         let mut summaries = Newest::new(limit);
         let range = KeyRange::prefix(key);
         let period = read(options, url, reader, range, |it| summaries.count(it)).await?;

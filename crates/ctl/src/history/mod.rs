@@ -2,7 +2,6 @@
 
 mod archived;
 
-use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
@@ -10,6 +9,7 @@ use serde_json::json;
 
 use super::archives::FromArchive;
 use super::past::{When, only, parse_at};
+use super::prefix::KeyOrPrefix;
 use super::{ArchiveReader, Common, Failure, Output, advice, show};
 use client::{ChangeKind, Client, DatedHistory, PastRevision, Reason, RevisionPage};
 
@@ -18,12 +18,12 @@ const LIMIT: u64 = 100;
 
 /// Show the changes of a key or a prefix, and who made them.
 #[derive(Args, Debug)]
+#[command(mut_arg("prefix", |it| {
+    it.help("List the changes of all keys with this prefix, one line per revision")
+}))]
 pub struct History {
-    /// The key, or the prefix with --prefix.
-    key: OsString,
-    /// List the changes of all keys with this prefix, one line per revision.
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    target: KeyOrPrefix,
     /// Print at most this many changes; 100 by default.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -56,13 +56,14 @@ impl History {
     }
 
     async fn list(&self, common: &Common) -> Result<(), Failure> {
-        let (client, key) = (common.client()?, self.key.as_bytes());
-        let scope = if self.prefix { client.list().prefix(key) } else { only(&client, key) };
+        let (client, key) = (common.client()?, self.target.name.as_bytes());
+        let scope =
+            if self.target.is_prefix { client.list().prefix(key) } else { only(&client, key) };
         let last = When { revision: None, at: self.at }.resolve(scope).await?;
         let before = self.before.or(last.map(|revision| revision + 1));
         let limit = self.limit.unwrap_or(LIMIT);
         let mut older_value = None;
-        let (next_before, oldest, since) = if self.prefix {
+        let (next_before, oldest, since) = if self.target.is_prefix {
             let (page, since) = revisions(&client, key, limit, before).await?;
             print_revisions(&page, since.as_deref(), common.output)?;
             (page.next_before, page.oldest_revision, since)
