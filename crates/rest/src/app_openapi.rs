@@ -173,7 +173,9 @@ fn string(format: KnownFormat) -> ObjectBuilder {
 }
 
 fn error_response() -> Response {
-    let description = "An error. Branch on `code`, and retry if `retryable` is true.";
+    let description = "An error. Branch on `code`, and retry if `retryable` is true. Besides the \
+        operation's own errors, expect `bad-request`, `unauthenticated`, `forbidden`, `too-large`, \
+        `rate-limited`, `overloaded`, `no-leader` and, for writes, `outcome-unknown`.";
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     ResponseBuilder::new()
         .description(description)

@@ -168,7 +168,10 @@ fn add_header(operation: &mut Operation, status: &str, name: &str, about: Option
 /// Adds an error code to the other errors with its status.
 fn add_code(operation: &mut Operation, status: &str, code: &str) {
     match operation.responses.responses.get_mut(status) {
-        Some(RefOr::T(response)) => response.description += &format!(", {code}"),
+        Some(RefOr::T(response)) => {
+            let has_explanation = response.description.contains(':');
+            response.description += &format!("{} {code}", if has_explanation { ';' } else { ',' });
+        }
         Some(RefOr::Ref(_)) | None => add(operation, status, code),
     }
 }

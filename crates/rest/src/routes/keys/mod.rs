@@ -86,8 +86,8 @@ parameters! {
         KeyInPath,
         PutParameters,
         Forwarding,
-        ("If-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
-        ("If-None-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
+        ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
         WriteHeaders,
     ),
     // Swagger UI preselects the first content type, and offers only a file upload for binary types.
@@ -170,8 +170,8 @@ parameters! {
         KeyInPath,
         DeleteParameters,
         Forwarding,
-        ("If-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
-        ("If-None-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
+        ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
         WriteHeaders,
     ),
     responses(
@@ -210,7 +210,7 @@ pub(crate) async fn delete(
     params(
         KeyInPath,
         Forwarding,
-        ("If-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
+        ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
         ("If-None-Match" = Option<String>, Header, description = "a list of `ETag`s"),
         WriteHeaders,
     ),

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use axum::Json;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode, header, request};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header, request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -41,6 +41,16 @@ parameters! {
     }
 }
 
+/// `GET /v1/keys/` is most likely meant as a listing.
+fn with_listing_hint(error: ApiError, uri: &Uri) -> ApiError {
+    if extract::name(uri, PREFIX).is_ok_and(|name| name.is_empty()) {
+        return ApiError::BadRequest(
+            "the key must not be empty; to list keys, use GET /v1/keys".into(),
+        );
+    }
+    error
+}
+
 /// Read a key
 ///
 /// Returns the value as it was written, with its content type. With `Accept: application/json` it
@@ -56,8 +66,8 @@ parameters! {
         KeyInPath,
         GetParameters,
         Reading,
-        ("If-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
-        ("If-None-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s: 304 if one matches"),
+        ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`: 304 if one matches"),
         ("Prefer" = Option<String>, Header, description = "`wait=30` with `If-None-Match`: respond as soon as the key was changed or deleted, or 304 after this many seconds (RFC 7240)"),
         ("Range" = Option<String>, Header, description = "`bytes=0-99`: a part of the raw value; several ranges are ignored"),
         ("If-Range" = Option<String>, Header, description = "an `ETag`: return the range only if the value still has it, else the whole value"),
@@ -77,7 +87,8 @@ parameters! {
 pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let start = Instant::now();
     let (head, _) = request.into_parts();
-    let key = extract::key(&head.uri, PREFIX)?;
+    let key =
+        extract::key(&head.uri, PREFIX).map_err(|error| with_listing_hint(error, &head.uri))?;
     let (GetParameters { mut revision, at }, reading) = query::<(_, Reading)>(&head.uri)?;
     let conditions = extract::conditions(&head.headers)?;
     let wait = match &conditions.if_none_match {
