@@ -61,7 +61,7 @@ scenario("a follower shows the death of the leader, and then of the majority", a
   await shows(page, ".verdict", /^Unhealthy.*tolerates no voter failure/);
   await shows(page, ".finding.bad", /member-unreachable.*node 2.*replace it/);
   await page.locator(".finding.bad", { hasText: "member-unreachable" }).getByText("Runbook").click();
-  await shows(page, ".runbook section", /MmapdMemberDown.*systemctl status mmapd.*docs\/members\.md#/s);
+  await shows(page, ".runbook[open]", /MmapdMemberDown.*systemctl status mmapd.*docs\/members\.md#.*NODE is the/s);
   await shows(page, ".member.unreachable .tag", "unreachable");
   await shows(page, ".member.unreachable", "Diskunknown");
   await inspect(page, "dead-node");

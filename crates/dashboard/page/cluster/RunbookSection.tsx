@@ -23,6 +23,11 @@ for (const token of Lexer.lex(RUNBOOK)) {
   }
 }
 
+const PLACEHOLDER = /\b(NODE|DIR|CONFIG)\b/;
+const hasPlaceholder = (token: Token): boolean => PLACEHOLDER.test(token.raw);
+/** The paragraph of the introduction that defines them. */
+const LEGEND = SECTIONS.get("runbook")?.body.filter(hasPlaceholder) ?? [];
+
 function link({ href, tokens }: Tokens.Link, open: Open): VNode {
   const text = render(tokens, open);
   if (href.startsWith("#")) {
@@ -40,22 +45,6 @@ function link({ href, tokens }: Tokens.Link, open: Open): VNode {
   );
 }
 
-function table({ header, rows }: Tokens.Table, open: Open): VNode {
-  const row = (cells: Tokens.TableCell[], Cell: "th" | "td"): VNode => (
-    <tr>
-      {cells.map((cell) => (
-        <Cell key={cell.text}>{render(cell.tokens, open)}</Cell>
-      ))}
-    </tr>
-  );
-  return (
-    <table>
-      <thead>{row(header, "th")}</thead>
-      <tbody>{rows.map((cells) => row(cells, "td"))}</tbody>
-    </table>
-  );
-}
-
 function element(token: MarkedToken, open: Open): ComponentChildren {
   switch (token.type) {
     case "paragraph":
@@ -64,8 +53,6 @@ function element(token: MarkedToken, open: Open): ComponentChildren {
       const items = token.items.map((item) => <li key={item.raw}>{render(item.tokens, open)}</li>);
       return token.ordered ? <ol>{items}</ol> : <ul>{items}</ul>;
     }
-    case "table":
-      return table(token, open);
     case "code":
       return <Command text={token.text} />;
     case "codespan":
@@ -98,6 +85,9 @@ export function RunbookSection({ reference }: { reference: string }): VNode {
           {render(body, open)}
         </section>
       ))}
+      {sections.some(({ body }) => body.some(hasPlaceholder)) && (
+        <section class="small">{render(LEGEND, open)}</section>
+      )}
     </>
   );
 }
