@@ -161,7 +161,7 @@ impl Pods {
 fn an_empty_node_replaces_its_member_and_the_old_volume_goes_to_quarantine() {
     let mut pods = Pods::new(3);
     pods.spawn(&[1, 2]);
-    pods.waits(1, &format!("node 3 at http://{} does not respond", pods.nodes[2].addr));
+    pods.waits(1, &format!("node 3 at http://{} is unreachable", pods.nodes[2].addr));
     pods.spawn(&[3]);
     pods.has_voters(&[1, 2, 3]);
     pods.put(3, "first");
@@ -192,7 +192,7 @@ fn empty_nodes_wait_beside_a_minority_until_a_volume_returns() {
     let old = pods.unmount(2);
     pods.wipe(&[3]);
     pods.spawn(&[2, 3]);
-    pods.waits(2, &format!("node 1 at http://{} does not respond", pods.nodes[0].addr));
+    pods.waits(2, &format!("node 1 at http://{} is unreachable", pods.nodes[0].addr));
     pods.spawn(&[1]);
     pods.waits(3, "it has no quorum");
 

@@ -213,7 +213,7 @@ fn health_names_a_listed_node_that_waits_for_admission_and_its_join_raises_no_al
     }
     pods.ctl(1, &["member", "remove", "3"], 0);
     pods.wipe(&[3]);
-    wait_for_finding(&pods, "It does not respond, and its ID was removed");
+    wait_for_finding(&pods, "It is unreachable, and its ID was removed");
     pods.spawn(&[3]);
     wait_for_finding(&pods, "stays out because its ID was removed");
     has(&pods.ctl(1, &["health"], 1), "mmapctl member admit 3");

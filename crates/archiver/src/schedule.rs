@@ -171,7 +171,7 @@ pub(crate) fn full_reason(
 ) -> Option<&'static str> {
     let Some(recorded) = &record.full else { return Some("the first one") };
     let Some(Full { manifest, .. }) = recorded_full(inventory, record) else {
-        return Some("the newest one is missing or damaged");
+        return Some("the newest one is missing or corrupt");
     };
     let restorable = inventory.spans().last().map_or(0, |span| span.last);
     // Recording a full backup takes one entry, which must not make an idle cluster take the next.

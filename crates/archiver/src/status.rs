@@ -269,6 +269,6 @@ impl<B> State<B> {
             return Some("the check of the archive is more than a minute late".into());
         }
         let (loss, _) = evidence.loss.as_ref().filter(|(_, until)| now < *until)?;
-        Some(format!("objects in the archive are missing or damaged: {loss}"))
+        Some(format!("objects in the archive are missing or corrupt: {loss}"))
     }
 }

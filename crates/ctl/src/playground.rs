@@ -391,7 +391,7 @@ impl Cluster {
                     it.revision,
                     it.keys
                 ),
-                None if node.child.is_some() => say!("node {}  does not respond", node.id),
+                None if node.child.is_some() => say!("node {}  is unreachable", node.id),
                 None => say!("node {}  is not running", node.id),
             }
         }

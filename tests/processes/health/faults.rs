@@ -63,7 +63,7 @@ const MEMBERS: &[Fault] = &[
         it.signal(&[3], Signal::CONT);
         it.start();
     }),
-    fault("failure member-cut-off", Some(3), "no contact with leader", |it| {
+    fault("failure member-cut-off", Some(3), "cut off from leader", |it| {
         it.node_mut(3).kill();
         hold(it, Held::From("/v1/raft/"));
         it.node_mut(3).spawn();

@@ -250,7 +250,7 @@ impl<H: Host> Round<'_, H> {
             let first =
                 evidence.loss.take().filter(|(_, until)| now < *until).map(|(loss, _)| loss);
             if first.is_none() {
-                telemetry::log!(ERROR, loss, "objects in the archive are missing or damaged");
+                telemetry::log!(ERROR, loss, "objects in the archive are missing or corrupt");
             }
             evidence.loss =
                 Some((first.unwrap_or_else(|| loss.clone()), now + timing.loss_alarm()));

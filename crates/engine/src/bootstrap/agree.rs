@@ -238,7 +238,7 @@ mod tests {
                     continue;
                 }
                 let replies = all[&id].others().map(|(other, _)| {
-                    let silent = || BootstrapReply::Nothing("does not respond".into());
+                    let silent = || BootstrapReply::Nothing("is unreachable".into());
                     (other, all.get(&other).map_or_else(silent, reply_of))
                 });
                 let replies = replies.collect();
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_founder_waits_for_all_and_names_the_missing_ones() {
         let mut all = BTreeMap::from([(1, member(1, 1, 3)), (2, member(2, 2, 3))]);
-        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not respond");
+        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 is unreachable");
         all.insert(3, member(3, 3, 2));
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 has a different member list: 1=http");
         all.insert(3, InitialMember { name: "b".into(), ..member(3, 3, 3) });
@@ -298,7 +298,7 @@ mod tests {
         assert_eq!((&decisions[&1], &decisions[&2]), (&there, &there));
         // The third one is off, so no node knows of the cluster.
         all.remove(&3);
-        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not respond");
+        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 is unreachable");
         // A node of version 0.1.0 has no bootstrap state, but it has data.
         let replies = BTreeMap::from([(2, BootstrapReply::Data), (3, reply_of(&member(3, 3, 3)))]);
         let elsewhere = Decision::Elsewhere("node 2 at http://n2:1".into());

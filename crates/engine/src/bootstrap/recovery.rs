@@ -137,7 +137,7 @@ impl RecoveryOrder {
             return if waits { Wait(why) } else { Enter(Frozen) };
         }
         if let Some((silent, _)) = others.iter().find(|(_, report)| report.is_none()) {
-            return Wait(format!("node {silent} does not respond"));
+            return Wait(format!("node {silent} is unreachable"));
         }
         if let Some(other) = find(&|it| it.cluster != self.cluster) {
             return Wait(format!("node {other} has the data of another cluster"));

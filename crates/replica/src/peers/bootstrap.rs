@@ -100,9 +100,9 @@ impl BootstrapClient {
         let response = match request.timeout(TIMEOUT).send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() || error.is_timeout() => {
-                return Asked::Nothing("does not respond".into());
+                return Asked::Nothing("is unreachable".into());
             }
-            Err(error) => return Asked::Nothing(format!("does not respond: {error}")),
+            Err(error) => return Asked::Nothing(format!("is unreachable: {error}")),
         };
         match response.status() {
             StatusCode::OK => response.json().await.map_or_else(

@@ -247,7 +247,7 @@ impl World {
 
     fn reply(&mut self, from: u64, to: u64) -> BootstrapReply {
         if !self.reaches(from, to) {
-            return BootstrapReply::Nothing("does not respond".into());
+            return BootstrapReply::Nothing("is unreachable".into());
         }
         let member = match &self.machines[&to].process {
             None => data_dir(&self.disk(to)).initial_member().unwrap(),

@@ -46,7 +46,7 @@ fn describe(alarm: Alarm) -> (&'static str, &'static str) {
         Alarm::DuplicateMember => {
             ("mmapdduplicatemember", "has refused a copy of a member in the last ten minutes")
         }
-        Alarm::PeerSilent => ("mmapdmemberdown", "has not heard from a member for five seconds"),
+        Alarm::PeerSilent => ("mmapdmemberdown", "has found a member unreachable for five seconds"),
         Alarm::SnapshotRefused => {
             ("mmapdsnapshotsrepeat", "has sent three snapshots that a member rejected")
         }

@@ -169,7 +169,7 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
         );
         found.add(Failure, findings::MEMBER_TOO_OLD, Some(*id), observed);
     } else if is_cut_off(member, report) {
-        let observed = format!("Node {id} is running, but has no contact with leader {leader}.");
+        let observed = format!("Node {id} is running, but is cut off from leader {leader}.");
         found.add(Failure, findings::MEMBER_CUT_OFF, Some(*id), observed);
     } else if let Some(lag) = member.lag.filter(|lag| *lag > LAG_MAX) {
         let observed = format!("Node {id} is {lag} entries behind the leader.");
@@ -187,8 +187,8 @@ fn check_listed(facts: &Facts, listed: &ListedNode, found: &mut Findings) {
     let (severity, state) = match (responds, is_removed) {
         (true, true) => (Failure, "It is running, and stays out because its ID was removed."),
         (true, false) => (Advice, "It is running, and its /readyz says why it has not joined."),
-        (false, true) => (Advice, "It does not respond, and its ID was removed."),
-        (false, false) => (Advice, "It does not respond."),
+        (false, true) => (Advice, "It is unreachable, and its ID was removed."),
+        (false, false) => (Advice, "It is unreachable."),
     };
     let observed = format!("Node {id} at {url} is in cluster.peers, but is not a member. {state}");
     found.add(severity, findings::NODE_NOT_JOINED, None, observed).command =

@@ -43,7 +43,7 @@ pub(super) fn remedy(finding: &str) -> Option<&'static str> {
             "`mmapctl backups` shows the last error, and what can still be restored."
         }
         "restored" => "Repeat the writes that you need, then acknowledge the event.",
-        "restore-points-lost" => "Find what deleted or damaged them, then acknowledge the event.",
+        "restore-points-lost" => "Find what deleted or corrupted them, then acknowledge the event.",
         "restore-blocked" => {
             "Give every node backup.restore and access to the URL, and move other archives away."
         }

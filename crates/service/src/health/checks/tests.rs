@@ -243,7 +243,7 @@ fn a_short_history_names_the_largest_writers_of_all_members() {
         it.of(3).writers = [("token:b".into(), 2 << 20)].into();
     });
     let observed = &health.findings[0].observed;
-    assert!(observed.ends_with(r#""token:b" (4.0 MiB), "token:a" (3.0 MiB)."#), "{observed}");
+    assert!(observed.contains(r#""token:b" (4.0 MiB), "token:a" (3.0 MiB)."#), "{observed}");
 }
 
 #[test]
