@@ -38,7 +38,7 @@ jobs:
       - working-directory: target/packages
         run: |
           name=$(basename ./*.tar.gz .tar.gz)
-          tar -czf "$name-debug.tar.gz" ./*.debug mmapd.profdata
+          tar -czf "debug-$name.tar.gz" ./*.debug mmapd.profdata
           mv ./*.cdx.json "$name.cdx.json"
           rm ./*.debug mmapd.profdata SHA256SUMS
       - uses: actions/upload-artifact@v7

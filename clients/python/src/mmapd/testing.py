@@ -41,7 +41,7 @@ class Node:
     def __init__(self, binary: str | os.PathLike[str] = "mmapd", *, env: Mapping[str, str] | None = None) -> None:
         found = (_packaged("mmapd") if binary == "mmapd" else None) or shutil.which(binary)
         if not found:
-            raise ConfigError(f"cannot find the binary {binary}; install mmapd[server], or give its path")
+            raise ConfigError(f"cannot find the binary {binary}; install the wheel mmapd_server, or give its path")
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("MMAPD_")}
         with ExitStack() as cleanup:
             log = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="mmapd-")), "stderr")
