@@ -21,6 +21,8 @@ impl Client {
     /// Stores or removes the values of cluster settings, all or none. Returns the new listing.
     pub async fn change_settings(&self, changes: &SettingChanges) -> Result<Settings, Error> {
         let call = Call::new(Method::PATCH, "/v1/settings", Kind::Repeatable);
-        self.json(Call { fenced: false, wait: DESTINATION_TEST, ..call }.json(changes)).await
+        let is_for_backups = changes.keys().any(|name| name.starts_with("backup."));
+        let wait = if is_for_backups { DESTINATION_TEST } else { Duration::ZERO };
+        self.json(Call { fenced: false, wait, ..call }.json(changes)).await
     }
 }
