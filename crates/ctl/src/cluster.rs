@@ -120,15 +120,17 @@ async fn upgrade(common: &Common, mut all: Programs, finalize: bool) -> Result<(
     let row = |it: &Program| {
         let id = it.member.id;
         let state = if upgrade.outdated.contains(&id) {
-            "too old, receives no entries"
+            "too old, receives no entries".into()
         } else if upgrade.waits_for.contains(&id) {
-            "waited for"
+            "waited for".into()
         } else if upgrade.held.contains(&id) {
-            "held"
+            "held".into()
+        } else if it.answers == Some(false) {
+            unreachable(common, "ready")
         } else {
-            "ready"
+            "ready".into()
         };
-        vec![id.to_string(), version(it), show::maybe(it.knows_rules), state.into()]
+        vec![id.to_string(), version(it), show::maybe(it.knows_rules), state]
     };
     let rows: Vec<_> = all.members.iter().map(row).collect();
     show::table(&["ID", "VERSION", "KNOWS RULES", "STATE"], &rows)?;
@@ -178,6 +180,8 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
         let fault = DISABLING.into_iter().find(|name| {
             findings.iter().any(|found| found.name == *name && found.member == Some(it.id))
         });
+        // A new leader counts from 0 for a member that has not responded to it yet.
+        let lag = it.lag.filter(|_| answers != Some(false) || it.match_index != Some(0));
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));
         vec![
             it.id.to_string(),
@@ -190,7 +194,7 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
                 (None, None) => "-".into(),
             },
             if it.voter { "yes" } else { "no" }.into(),
-            show::maybe(it.lag),
+            show::maybe(lag),
             show::maybe(contact),
             version,
         ]

@@ -148,9 +148,15 @@ fn a_dead_member_is_seen_from_any_node() {
         let row = table.lines().find(|line| line.contains(&urls[dead]) && line.contains("  "));
         assert!(row.is_some_and(|row| row.contains(" unreachable")), "{table}");
     }
+    assert_eq!(on_terminal(&ctl, "cluster upgrade").matches("unreachable").count(), 1);
     cluster.nodes[leader].kill();
     let mut both = vec![leader, dead];
     both.sort_unstable();
     let want = (both, Some(cluster.nodes[last].id));
     wait("both are seen", || (silent(last) == want).then_some(()));
+    // Only a change of the backups waits 45 s longer, for the test of their destination.
+    let start = Instant::now();
+    let (code, error) = ctl.fails(&["--timeout=1s", "settings", "set", "storage.quota=5GiB"]);
+    assert!(code == UNAVAILABLE && error.contains("`mmapctl health`"), "{error}");
+    assert!(start.elapsed() < Duration::from_secs(40));
 }
