@@ -246,11 +246,11 @@ pub enum TransferError {
     /// A learner cannot lead.
     Learner(NodeId),
     /// The leader has not heard from this member for an election timeout.
-    Silent(NodeId),
+    Unreachable(NodeId),
     /// The member lacks this many entries, which is too many to send in time.
     Behind(NodeId, u64),
     /// There is no other voter.
     Alone,
     /// The leader has heard from no other voter for an election timeout.
-    AllSilent,
+    AllUnreachable,
 }

@@ -207,7 +207,7 @@ impl From<HandoverError> for ApiError {
             HandoverError::Refused(TransferError::Learner(to)) => {
                 Self::Unprocessable(format!("node {} is a learner, which cannot lead", to.0))
             }
-            HandoverError::Refused(TransferError::Silent(to)) => Self::Unprocessable(format!(
+            HandoverError::Refused(TransferError::Unreachable(to)) => Self::Unprocessable(format!(
                 "node {} did not respond for an election timeout",
                 to.0
             )),
@@ -217,7 +217,7 @@ impl From<HandoverError> for ApiError {
             HandoverError::Refused(TransferError::Alone) => {
                 Self::Unprocessable("there is no other voter".into())
             }
-            HandoverError::Refused(TransferError::AllSilent) => {
+            HandoverError::Refused(TransferError::AllUnreachable) => {
                 Self::NotTransferred("no other voter responded for an election timeout".into())
             }
         }

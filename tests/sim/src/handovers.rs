@@ -27,7 +27,7 @@ fn only_a_voter_that_is_there_may_lead_next() {
     assert_eq!(ask(&mut lab, 1, Some(4)), Err(TransferError::Learner(NodeId(4))));
     lab.cut(3, &[1, 2]);
     lab.go_on(&ALL, 30);
-    assert_eq!(ask(&mut lab, 1, Some(3)), Err(TransferError::Silent(NodeId(3))));
+    assert_eq!(ask(&mut lab, 1, Some(3)), Err(TransferError::Unreachable(NodeId(3))));
     assert!(lab.leads(1));
     assert_eq!(ask(&mut lab, 1, None), Ok(2), "the other one is there");
     assert_eq!(ask(&mut lab, 1, None), Ok(2), "the transfer is under way");

@@ -38,7 +38,7 @@ impl<W> Core<W> {
         let membership = self.raft.membership();
         let Some(to) = to else {
             let alone = membership.voters.iter().all(|id| *id == self.us.node);
-            let why = if alone { TransferError::Alone } else { TransferError::AllSilent };
+            let why = if alone { TransferError::Alone } else { TransferError::AllUnreachable };
             let under_way = self.raft.transferring_to();
             return under_way.or_else(|| self.raft.most_caught_up()).ok_or(why);
         };
@@ -52,10 +52,10 @@ impl<W> Core<W> {
             return Err(TransferError::Learner(to));
         }
         let Some((_, progress)) = self.raft.progress().find(|(id, _)| *id == to) else {
-            return Err(TransferError::Silent(to));
+            return Err(TransferError::Unreachable(to));
         };
         if !self.raft.is_heard(to) {
-            return Err(TransferError::Silent(to));
+            return Err(TransferError::Unreachable(to));
         }
         // A new leader does not know yet which entries its followers have. While it probes a
         // follower, it optimistically uses the probe position.

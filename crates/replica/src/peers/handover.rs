@@ -21,10 +21,10 @@ pub fn encode_handover(outcome: Result<NodeId, TransferError>) -> Bytes {
         Err(TransferError::NotLeader(leader)) => (1, leader.unwrap_or_default(), 0),
         Err(TransferError::NotAMember(to)) => (2, to, 0),
         Err(TransferError::Learner(to)) => (3, to, 0),
-        Err(TransferError::Silent(to)) => (4, to, 0),
+        Err(TransferError::Unreachable(to)) => (4, to, 0),
         Err(TransferError::Behind(to, entries)) => (5, to, entries),
         Err(TransferError::Alone) => (6, NodeId(0), 0),
-        Err(TransferError::AllSilent) => (7, NodeId(0), 0),
+        Err(TransferError::AllUnreachable) => (7, NodeId(0), 0),
     };
     let mut out = BytesMut::with_capacity(17);
     out.put_u8(code);
@@ -51,10 +51,10 @@ mod tests {
             (Err(TransferError::NotLeader(Some(NodeId(3)))), 1, 3, 0),
             (Err(TransferError::NotAMember(NodeId(9))), 2, 9, 0),
             (Err(TransferError::Learner(NodeId(4))), 3, 4, 0),
-            (Err(TransferError::Silent(NodeId(2))), 4, 2, 0),
+            (Err(TransferError::Unreachable(NodeId(2))), 4, 2, 0),
             (Err(TransferError::Behind(NodeId(2), 200)), 5, 2, 200),
             (Err(TransferError::Alone), 6, 0, 0),
-            (Err(TransferError::AllSilent), 7, 0, 0),
+            (Err(TransferError::AllUnreachable), 7, 0, 0),
         ] {
             let reply = [code, node, 0, 0, 0, 0, 0, 0, 0, entries, 0, 0, 0, 0, 0, 0, 0];
             assert_eq!(encode_handover(outcome)[..], reply);
