@@ -9,12 +9,11 @@ pub(super) fn remedy(finding: &str) -> Option<&'static str> {
             "Check the members' URLs, firewalls and certificates; their logs have the errors."
         }
         "member-unreachable" | "peer-silent" => {
-            "Check the node's log and network, and start it. If its machine is lost, replace it."
+            "Check that it runs, and read its log. If its machine or disk is lost, replace it."
         }
         "member-cut-off" | "link-down" => "Check the network between them in both directions.",
-        "member-not-serving" | "slow-disk" => {
-            "Look for a shared disk, or a volume that is out of I/O credits."
-        }
+        "slow-disk" => "Look for a shared disk, or a volume that is out of I/O credits.",
+        "member-not-serving" => "The node's log has the details.",
         "member-lags" => {
             "Check its disk and network, and restart no other node until it catches up."
         }
@@ -26,7 +25,10 @@ pub(super) fn remedy(finding: &str) -> Option<&'static str> {
         "disk-low" | "disk-filling" | "no-space" => {
             "Free space or grow the volume; `mmapctl du` shows whether the keys have grown."
         }
-        "quota" | "quota-near" | "prefix-quota" => {
+        "quota" => {
+            "If the quota is reached, delete keys or raise it. Otherwise run `etcdctl alarm disarm`."
+        }
+        "quota-near" | "prefix-quota" => {
             "Delete keys or raise the quota; `mmapctl du` shows the largest folders."
         }
         "slow-network" => "Raise that timeout on all nodes.",
@@ -66,7 +68,7 @@ pub(super) fn remedy(finding: &str) -> Option<&'static str> {
         "digest-mismatch" => "Back up the leader now, and collect a report with `mmapctl debug`.",
         "entries-replaced" => "Do not empty the node that has them, and recover them from it.",
         "not-a-member" => "Stop it and back up its files, then add it again or replace it.",
-        "foreign-member" => "Replace that member.",
+        "foreign-member" => "This node needs no action; see the one that raises not-a-member.",
         "duplicate-member" => "Empty the copy's data directory, and let it join as a new member.",
         "snapshot-refused" => "Check that member's alarms, log and free disk space.",
         "learner-stalled" => "Start the learner and open its port, or add a third member.",
