@@ -51,7 +51,7 @@ LICENCES = ("LICENSE", "LICENSE-APACHE", "LICENSE-MIT")
 DOCUMENTS = ("README.md", "CHANGELOG.md", "FORMATS.md", "SECURITY.md", "config.toml", "docs", "clients/python/README.md",
              "clients/typescript/README.md", "deploy/README.md", "deploy/grafana/mmapd.json", "deploy/haproxy",
              "deploy/helm/mmapd/values.yaml", "deploy/prometheus/alerts.yml", "deploy/prometheus/prometheus.yml",
-             "deploy/systemd", "deploy/tokens.toml")
+             "deploy/node?.toml", "deploy/systemd", "deploy/tokens.toml")
 # A relative link in Markdown: its text, and its path without the anchor.
 LINK = re.compile(r"\[([^\[\]]+)\]\(([\w./-]+)(?:#[\w-]+)?\)")
 # For each system and architecture: the wheel's platform tags, and npm's `os` and `cpu`.

@@ -90,7 +90,8 @@ def check_documents(folder: pathlib.Path, work: pathlib.Path) -> None:
     named = set(re.findall(r"\bdocs/[a-z-]+\.md", run("strings", folder / "mmapd", folder / "mmapctl")))
     need("docs/runbook.md" in named, f"the programs name only {named}")
     for root in (folder, work / "deb/usr/share/doc/mmapd"):
-        for path in sorted({*named, "CHANGELOG.md", "config.toml", "deploy/prometheus/alerts.yml", "deploy/systemd/mmapd.service"}):
+        for path in sorted({*named, "CHANGELOG.md", "config.toml", "deploy/node1.toml", "deploy/prometheus/alerts.yml",
+                            "deploy/systemd/mmapd.service"}):
             need((root / path).is_file(), f"{root} lacks {path}")
         files = {str(file.relative_to(root)): file.read_bytes() for file in root.rglob("*") if file.is_file()}
         dead = "\n".join(structure.dead_links(files))
