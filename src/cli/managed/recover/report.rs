@@ -63,9 +63,9 @@ fn archive(found: &FoundArchive<'_>) -> String {
 pub(super) fn authority(has_key: bool, wants_new: bool) -> Result<(), Fatal> {
     let text = match (has_key, wants_new) {
         (true, _) => {
-            "kept, so clients need no change; another cluster's key is rejected. Lost machines that \
-             still run are a second cluster until they reach this one; if you cannot rule that \
-             out, pass --new-ca"
+            "kept, so clients need no change; only the recovery itself checks that the key is this \
+             cluster's. Lost machines that still run are a second cluster until they reach this \
+             one; if you cannot rule that out, pass --new-ca"
         }
         (false, true) => "new, so every client needs the new CA certificate",
         (false, false) => {
