@@ -6,7 +6,7 @@
 //! | `encryption`, `parts` | the contents of objects |
 //! | `node` | runs the crate `archiver` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
-//! | `changes`, `reader` | list the changes of a key range during a replay |
+//! | `changes`, `change_reader` | list the changes of a key range during a replay |
 //! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
 //! | `recovery` | chooses between a survivor and the archive after a lost majority |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |

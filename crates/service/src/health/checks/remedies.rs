@@ -61,7 +61,7 @@ pub(super) fn remedy(finding: &str) -> Option<&'static str> {
         "issuer-keys" => "Check the issuer's URL and CA with `mmapctl auth issuer ls`.",
         "audit" => "The node's log says why.",
         "log-damaged" | "log-lost" | "database-rebuilding" => {
-            "It recovers from its peers, so keep them running. Then check its disk."
+            "In a cluster it recovers from its peers, so keep them running. Check its disk."
         }
         "database-damaged" => "Restore a backup, or salvage the readable keys with `mmapd dump`.",
         "disk-damage" => "Scrub it again. If that finds more, replace the disk.",
