@@ -82,7 +82,9 @@ export async function startNode({ binary = packagedBinary() ?? "mmapd", env }: N
       };
       child.stderr.setEncoding("utf8").on("data", read);
       child.on("error", (cause) =>
-        failed(new ConfigError(`cannot run ${binary}; install ${SERVER_PACKAGE}-VERSION.tgz, or give its path`, { cause })),
+        failed(
+          new ConfigError(`cannot run ${binary}; install ${SERVER_PACKAGE}-VERSION.tgz, or give its path`, { cause }),
+        ),
       );
       exited.then(() => failed(new UnavailableError(`mmapd did not start:\n${log}`)));
     });
