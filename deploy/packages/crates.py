@@ -28,7 +28,7 @@ def main() -> None:
         subprocess.run(["node", "bundle.mjs", "dist"], cwd=dashboard, check=True)
         # Cargo caches packaged crates by version and directory, so a reused one would verify against old code.
         build = source / "target"
-        subprocess.run(["cargo", "package", "--workspace", "--exclude", "mmapd-bench", "--exclude", "mmapd-store-bench",
+        subprocess.run(["cargo", "package", "--workspace", "--exclude", "mmapd-bench",
                         "--exclude", "mmapd-testing", "--exclude", "mmapd-sim", "--locked",
                         "--target-dir", build, *sys.argv[1:]], cwd=source, check=True)
         for crate in sorted(build.glob("package/*.crate")):
