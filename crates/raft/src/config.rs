@@ -2,6 +2,9 @@
 
 use super::types::{HardState, Index, LogId, Membership, NodeId};
 
+/// Heartbeat intervals before an early election: enough for a running leader to be heard.
+const EARLY_HEARTBEATS: u32 = 5;
+
 /// The settings of a node. Time is counted in ticks, whose length the driver chooses.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -45,6 +48,15 @@ impl Config {
             seed,
             incarnation: None,
         }
+    }
+
+    /// The election timeout of a node that has just started, or whose leader has exited. With
+    /// leases, such a node may have promised to wait for the whole timeout.
+    pub(super) fn early_election_ticks(&self) -> u32 {
+        if self.lease.is_some() {
+            return self.election_ticks;
+        }
+        self.heartbeat_ticks.saturating_mul(EARLY_HEARTBEATS).min(self.election_ticks)
     }
 
     pub(super) fn check(&self) {

@@ -110,6 +110,7 @@ impl Raft {
         self.role = Role::PreCandidate { ballots: Ballots::from([(self.config.id, true)]) };
         self.restart_timer();
         self.pre_votes = self.pre_votes.saturating_add(1);
+        self.timeout_min = self.timeout_min.saturating_mul(2).min(self.config.election_ticks);
         let message = Message::PreVote { last: self.last() };
         self.ask_voters(self.hard.term.next(), &message);
         self.tally_pre_votes(out);
@@ -152,6 +153,7 @@ impl Raft {
             }
             Role::PreCandidate { .. } | Role::Candidate { .. } => self.restart_timer(),
             Role::Leader(deposed) => {
+                self.timeout_min = self.config.election_ticks;
                 self.restart_timer();
                 self.refuse_rounds(deposed.rounds, leader, out);
             }
@@ -178,8 +180,10 @@ impl Raft {
             Role::Leader(_) => panic!("I1: {from} leads in our term {}", self.hard.term),
         }
         self.lease_ticks = 0;
-        // The timeout was shortened when the leader seemed gone, or lengthened by failed pre-votes.
-        if self.elapsed >= self.config.election_ticks || self.pre_votes > 0 {
+        self.timeout_min = self.config.election_ticks;
+        // The timeout was shortened for an early election, or lengthened by failed pre-votes.
+        let is_shortened = self.timeout < self.timeout_min || self.elapsed >= self.timeout_min;
+        if is_shortened || self.pre_votes > 0 {
             self.pre_votes = 0;
             self.restart_timer();
         } else {

@@ -154,6 +154,9 @@ pub struct Raft {
     applied: Index,
     /// Ticks since this node heard from its leader, granted a vote or changed its role.
     elapsed: u32,
+    /// The shortest timeout that can be drawn. It is below `election_ticks` only in an early
+    /// election: see `liveness`.
+    timeout_min: u32,
     /// The election timeout, drawn at random.
     timeout: u32,
     /// Pre-votes since the last contact with a leader, including the current one.
@@ -223,6 +226,7 @@ impl Raft {
         let read_requests = ReadRequests::new(rng.next());
         let commit = commit.min(last.index).max(applied);
         let mut raft = Self {
+            timeout_min: config.early_election_ticks(),
             config,
             hard: hard_state,
             saved: hard_state,
@@ -492,9 +496,9 @@ impl Raft {
     /// pre-votes, so that a node that cannot win campaigns less often.
     fn restart_timer(&mut self) {
         self.elapsed = 0;
-        let extra = self.rng.next() % u64::from(self.config.election_ticks);
+        let extra = self.rng.next() % u64::from(self.timeout_min);
         let extra = u32::try_from(extra).expect("less than a u32");
-        let drawn = self.config.election_ticks + extra;
+        let drawn = self.timeout_min + extra;
         self.timeout = drawn + drawn * self.pre_votes.min(PRE_VOTES_MAX) / PRE_VOTES_MAX;
     }
 }

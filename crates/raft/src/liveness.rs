@@ -18,6 +18,10 @@
 //! follower that notices this campaigns after a short random delay. If the leader is in fact alive,
 //! the nodes in contact with it reject the pre-vote, and the next heartbeat makes the node a
 //! follower again.
+//!
+//! *Early elections.* A long election timeout protects a slow leader, so it serves no purpose after
+//! a start or the leader's exit. The node then uses a timeout of a few heartbeats. Each campaign
+//! doubles it, because votes may take longer, and the next leader restores it.
 
 use super::message::Effects;
 use super::progress::Progress;
@@ -95,7 +99,8 @@ impl Raft {
         if !follows || self.config.lease.is_some() {
             return;
         }
-        let spread = (self.config.election_ticks / 4).max(1);
+        self.timeout_min = self.config.early_election_ticks();
+        let spread = (self.timeout_min / 4).max(1);
         if self.elapsed >= self.config.election_ticks && self.timeout <= self.elapsed + spread {
             return; // each connection that ends may report it
         }

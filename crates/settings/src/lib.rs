@@ -315,6 +315,9 @@ pub struct Raft {
     pub heartbeat: Duration,
     /// Time without a leader before a follower starts an election, randomised up to twice this
     /// value.
+    ///
+    /// A node that has just started, or whose leader's process has exited, begins with at most five
+    /// times `raft.heartbeat` instead, unless `raft.lease` is on.
     #[serde(with = "units::exact_duration")]
     pub election_timeout: Duration,
     /// Maximum size of the entries in one message to a follower.

@@ -17,6 +17,7 @@ extern crate mmapd_raft as raft;
 
 mod changes;
 mod cluster;
+mod early_elections;
 mod host;
 mod paper;
 mod questions;

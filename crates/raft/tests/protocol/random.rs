@@ -23,6 +23,8 @@ use raft::types::{Index, LogId, Membership, NodeId, Term};
 
 use crate::host::{Disk, Entry, Host, Packet, payloads};
 
+/// The default number of seeds. With fewer, some situations may not occur.
+const SEEDS: u64 = 300;
 /// Units of time per tick.
 const TICK: u64 = 10;
 /// How long faults happen, in ticks.
@@ -205,6 +207,9 @@ impl Sim {
         let members: Vec<NodeId> = voters.iter().chain(&learners).copied().collect();
         let membership = Membership { voters, learners, ..Membership::default() };
         let mut config = Config::new(NodeId(1), seed);
+        if seed.is_multiple_of(8) {
+            config.heartbeat_ticks = 2; // early elections then have half the timeout
+        }
         config.max_inflight = rng.of(&[1, 2, 256]);
         config.max_batch_entries = rng.of(&[1, 3, 1000]);
         config.max_uncommitted_bytes = rng.of(&[40, 1 << 20]);
@@ -718,11 +723,11 @@ fn no_seed_breaks_a_promise() {
         println!("{:#?}", Sim::new(seed).run());
         return;
     }
-    let (begun, seeds) = (Instant::now(), env("SIM_SEEDS"));
-    let seconds = Duration::from_secs(env("SIM_SECONDS").unwrap_or(3));
+    let (begun, seeds) = (Instant::now(), env("SIM_SEEDS").unwrap_or(SEEDS));
+    let seconds = Duration::from_secs(env("SIM_SECONDS").unwrap_or(0));
     let (mut total, first) = (Numbers::default(), env("SIM_FIRST").unwrap_or(1));
     let mut seed = first;
-    while seeds.map_or(begun.elapsed() < seconds, |seeds| seed - first < seeds) {
+    while seed - first < seeds || begun.elapsed() < seconds {
         match run(seed) {
             Ok(numbers) => {
                 total.steps += numbers.steps;
@@ -738,6 +743,12 @@ fn no_seed_breaks_a_promise() {
         seed += 1;
     }
     println!("{} seeds in {:.1?}: {total:?}", seed - first, begun.elapsed());
+    if seeds >= SEEDS {
+        let Numbers { leaders, committed, crashes, reads, snapshots, changes, .. } = total;
+        for count in [leaders as u64, committed as u64, crashes, reads, snapshots, changes] {
+            assert!(count >= seeds, "a situation occurred less than once per seed: {total:?}");
+        }
+    }
 }
 
 #[test]

@@ -27,6 +27,9 @@ impl Sim {
         let it = &self.nodes[node];
         let seed = self.plan.seed ^ it.lifetime << 20 ^ it.id.0;
         let mut raft = raft::config::Config::new(it.id, seed);
+        if self.plan.seed % 8 == 5 {
+            raft.heartbeat_ticks = 2; // early elections then have half the timeout
+        }
         raft.max_inflight = self.plan.inflight;
         // As `raft.lease` makes it of the default times: two ticks less, and 5 % less.
         raft.lease = self.plan.lease.then_some(427_500);
