@@ -12,7 +12,6 @@
 //! once; a revoked token is rejected (`cluster/accounts.rs`). Checked at the end: what clients saw is
 //! linearizable, the healed cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
-#![allow(dead_code, reason = "each test binary uses its own part")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
 mod accounts;

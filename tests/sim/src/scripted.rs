@@ -1,7 +1,6 @@
 //! Whole nodes (`node::Core`) on simulated disks, and a hand that decides which packet arrives,
 //! whose clock ticks and which disk is slow: for sequences that chance does not compose.
 #![allow(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
-#![allow(dead_code, reason = "each test uses its own part")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};

@@ -104,8 +104,13 @@ fn no_seed_breaks_a_promise_of_the_archive() {
 /// dropped log. Changes of the simulator can shift seeds, so both cases also have unit tests.
 #[test]
 fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
-    for seed in [1_001_042, 1_001_880, 1_002_183] {
-        run(Plan::with_archive(seed));
+    for (seed, situation) in [
+        (1_001_042, "clear text beside encrypted objects"),
+        (1_001_880, "loss events for dropped logs"),
+        (1_002_183, "loss events for dropped logs"),
+    ] {
+        let report = run(Plan::with_archive(seed)).archive;
+        assert!(report.count(situation) > 0, "seed {seed} no longer has {situation}: {report:?}");
     }
 }
 

@@ -179,6 +179,12 @@ fn a_server_accepts_only_what_needs_no_local_zone() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     #[test]
     fn no_combination_of_fields_panics(
         text in "(Dec|Tue|yesterday|CET|PM|Z|T|w|m=|262142-12-31|[-+:/.,@ \u{2212}]|[0-9]{1,4}| ){0,12}"

@@ -274,6 +274,7 @@ mod tests {
         // Under Miri every one of them takes seconds.
         #![proptest_config(ProptestConfig {
             failure_persistence: None,
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
             cases: if cfg!(miri) { 1 } else { 256 },
             ..ProptestConfig::default()
         })]

@@ -135,9 +135,13 @@ impl ArchiveReport {
         }
     }
 
+    pub(crate) fn count(&self, situation: &str) -> u64 {
+        self.0.get(situation).copied().unwrap_or(0)
+    }
+
     pub(crate) fn assert_exercised(&self, seeds: u64) {
         for (situation, least) in SITUATIONS {
-            let count = self.0.get(situation).copied().unwrap_or(0);
+            let count = self.count(situation);
             assert!(count >= least * seeds / 100, "{situation}: only {count} in {seeds} seeds");
         }
     }
@@ -229,6 +233,9 @@ impl Sim {
             detail.strip_prefix("revisions ").and_then(|it| it.split(' ').next()?.parse().ok());
         let is_gap = first
             .is_some_and(|first: u64| self.archive.skipped.iter().any(|it| it.contains(&first)));
+        if is_gap {
+            self.count("loss events for dropped logs");
+        }
         // Objects on another volume are missing from the mounted one.
         if !is_gap && !plan.losses && !plan.wrong_mounts && self.archive.copy.is_none() {
             return Err(Violation(format!(

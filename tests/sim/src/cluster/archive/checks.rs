@@ -204,8 +204,11 @@ impl Sim {
             format!("uploads {name} in clear text to the encrypted archive {url}")
         } else {
             let is_clear = keys.is_empty();
+            let has_encrypted = volume
+                .is_some_and(|it| it.existing().any(|(name, _)| name.ends_with(layout::ENCRYPTED)));
             return self.count(match content {
                 Content::Manifest { .. } => "full backups",
+                _ if is_clear && has_encrypted => "clear text beside encrypted objects",
                 _ if is_clear => "uploads in clear text",
                 _ => "encrypted uploads",
             });
