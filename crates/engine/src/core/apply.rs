@@ -1,7 +1,7 @@
 //! Applies entries that are committed and durable here, and answers the clients.
 
 use super::Core;
-use super::checkpoints::{AHEAD, LATE};
+use super::checkpoints::Usage;
 use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch, apply_budget};
 use crate::messages::{Actions, Answer, Now};
 use crate::write::WriteError;
@@ -147,13 +147,13 @@ impl<W> Core<W> {
     /// entries wait in the log. The limit that includes pinned pages is higher, because finishing
     /// the checkpoint does not free them.
     fn is_ahead_of_the_disk(&self) -> bool {
-        self.checkpoints.has_reached(AHEAD, &self.db)
+        self.checkpoints.is_ahead(Usage::from(&self.db))
     }
 
     /// Will entries soon wait for the running checkpoint, unless it writes faster?
     #[must_use]
     pub fn is_checkpoint_late(&self) -> bool {
-        self.checkpoints.has_reached(LATE, &self.db)
+        self.checkpoints.is_late(Usage::from(&self.db))
     }
 
     pub(super) fn answer(

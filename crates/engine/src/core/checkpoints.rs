@@ -38,7 +38,7 @@ const HOT_HEADROOM: u64 = 8;
 
 /// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
 #[derive(Clone, Copy)]
-pub(super) struct Thirds {
+struct Thirds {
     changed: u64,
     /// What replaced pages that readers still pin may add to that.
     pinned: u64,
@@ -46,16 +46,20 @@ pub(super) struct Thirds {
 
 /// At this limit, applying pauses. It leaves headroom because a checkpoint computes checksums, and
 /// may have to grow the file, before it writes its first page.
-pub(super) const AHEAD: Thirds = Thirds { changed: 5, pinned: 10 };
+const AHEAD: Thirds = Thirds { changed: 5, pinned: 10 };
+
+/// Before any checkpoint has written a page, clients may change 1/`HEADROOM_PART` of
+/// [`Triggers::dirty_bytes`].
+const HEADROOM_PART: u64 = 6;
 
 /// The most bytes of modified pages while a deferred checkpoint is written.
 #[must_use]
-pub fn peak_dirty_bytes(ample_bytes: u64) -> u64 {
-    HOT_TIMES * ample_bytes / 3 * AHEAD.changed
+pub fn peak_dirty_bytes(dirty_bytes: u64, ample_bytes: u64) -> u64 {
+    HOT_TIMES * ample_bytes / 3 * AHEAD.changed + dirty_bytes / HEADROOM_PART
 }
 
 /// At this limit, the checkpoint is late and is no longer throttled.
-pub(super) const LATE: Thirds = Thirds { changed: 4, pinned: 8 };
+const LATE: Thirds = Thirds { changed: 4, pinned: 8 };
 
 /// Each of these amounts since the last checkpoint makes the next one due.
 #[derive(Clone, Copy, Debug)]
@@ -68,11 +72,13 @@ pub(super) struct Triggers {
 }
 
 /// The database counters that the schedule depends on.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     live_bytes: u64,
     dirty_bytes: u64,
     dirty_puts: u64,
+    writing_bytes: u64,
+    held_bytes: u64,
 }
 
 impl From<&Db> for Usage {
@@ -81,6 +87,8 @@ impl From<&Db> for Usage {
             live_bytes: db.live_bytes(),
             dirty_bytes: db.dirty_bytes(),
             dirty_puts: db.dirty_puts(),
+            writing_bytes: db.writing_bytes(),
+            held_bytes: db.held_bytes(),
         }
     }
 }
@@ -106,6 +114,8 @@ pub(super) struct CheckpointScheduler {
     is_deferred: bool,
     /// The size of the last checkpoint if it was deferred, otherwise 0.
     deferred_bytes: u64,
+    /// The dirty bytes when the last checkpoint started.
+    start_bytes: u64,
 }
 
 impl CheckpointScheduler {
@@ -121,6 +131,7 @@ impl CheckpointScheduler {
             defer_limit: limits.into_iter().filter(fits).max().unwrap_or(0),
             is_deferred: false,
             deferred_bytes: 0,
+            start_bytes: 0,
         }
     }
 
@@ -161,7 +172,13 @@ impl CheckpointScheduler {
         let deferred_bytes =
             if self.is_deferred { usage.dirty_bytes.min(self.defer_limit) } else { 0 };
         let reset = Self::new(self.triggers, free_bytes);
-        *self = Self { phase: Phase::Running, started_at_tick: tick, deferred_bytes, ..reset };
+        *self = Self {
+            phase: Phase::Running,
+            started_at_tick: tick,
+            deferred_bytes,
+            start_bytes: usage.dirty_bytes,
+            ..reset
+        };
     }
 
     pub(super) fn finish(&mut self) {
@@ -172,16 +189,31 @@ impl CheckpointScheduler {
         self.phase = Phase::Aborted;
     }
 
-    /// Whether a checkpoint is running and the pages in memory have reached `limit`.
-    pub(super) fn has_reached(&self, limit: Thirds, db: &Db) -> bool {
+    /// Whether applying must wait for the running checkpoint.
+    ///
+    /// A checkpoint that follows a deferred one can start far above its own limit. Clients may
+    /// then change one page for every two that it writes, so they slow down but never stop, and the
+    /// next checkpoint is about half as large.
+    pub(super) fn is_ahead(&self, usage: Usage) -> bool {
+        let headroom = self.triggers.dirty_bytes / HEADROOM_PART;
+        self.has_reached(AHEAD, self.start_bytes.midpoint(usage.writing_bytes) + headroom, usage)
+    }
+
+    pub(super) fn is_late(&self, usage: Usage) -> bool {
+        self.has_reached(LATE, 0, usage)
+    }
+
+    /// Whether a checkpoint is running and the pages in memory have reached `limit`. At least
+    /// `allowed_bytes` may be changed.
+    fn has_reached(&self, limit: Thirds, allowed_bytes: u64, usage: Usage) -> bool {
         if !self.is_running() {
             return false;
         }
-        let due = self.dirty_threshold(db.into()).max(self.deferred_bytes);
-        let changed = db.dirty_bytes() + db.writing_bytes();
-        let changed_max = due * limit.changed / 3;
+        let due = self.dirty_threshold(usage).max(self.deferred_bytes);
+        let changed = usage.dirty_bytes + usage.writing_bytes;
+        let changed_max = allowed_bytes.max(due * limit.changed / 3);
         let pinned_max = due.min(self.large_threshold()) * limit.pinned / 3;
-        changed >= changed_max || changed + db.held_bytes() >= changed_max + pinned_max
+        changed >= changed_max || changed + usage.held_bytes >= changed_max + pinned_max
     }
 
     fn dirty_threshold(&self, usage: Usage) -> u64 {
@@ -229,7 +261,7 @@ mod tests {
         Triggers { dirty_bytes: DIRTY, ample_bytes: 0, log_bytes: 1 << 30, ticks: 160 };
 
     fn dirty(dirty_bytes: u64) -> Usage {
-        Usage { live_bytes: 0, dirty_bytes, dirty_puts: 0 }
+        Usage { dirty_bytes, ..Usage::default() }
     }
 
     #[test]
@@ -292,6 +324,46 @@ mod tests {
         scheduler.abort();
         scheduler.request();
         assert!(!scheduler.is_running() && !scheduler.is_due(dirty(DIRTY), 0, 0));
+    }
+
+    /// Runs a checkpoint beside clients that change pages whenever they may. Returns the dirty
+    /// bytes at its end.
+    fn write_under_load(scheduler: &CheckpointScheduler, start_bytes: u64, peak: u64) -> u64 {
+        let page = PAGE as u64;
+        let mut usage = Usage { writing_bytes: start_bytes, ..dirty(0) };
+        assert!(!scheduler.is_ahead(usage), "it starts at its limit: {scheduler:?}");
+        let mut written_in_pause = 0;
+        while usage.writing_bytes > 0 {
+            while !scheduler.is_ahead(usage) {
+                (usage.dirty_bytes, written_in_pause) = (usage.dirty_bytes + page, 0);
+            }
+            assert!(usage.dirty_bytes + usage.writing_bytes <= peak + page, "{scheduler:?}");
+            usage.writing_bytes -= page;
+            written_in_pause += 1;
+            assert!(written_in_pause <= 2, "{usage:?} in {scheduler:?}");
+        }
+        usage.dirty_bytes
+    }
+
+    #[test]
+    fn clients_progress_during_any_sequence_of_checkpoints_and_memory_recovers() {
+        let triggers = Triggers { ample_bytes: 4 * DIRTY, ..TRIGGERS };
+        let peak = peak_dirty_bytes(DIRTY, triggers.ample_bytes);
+        // Each digit in base 6 selects a checkpoint's free space, and whether it is deferred.
+        for sequence in 0..6_usize.pow(4) {
+            let mut scheduler = CheckpointScheduler::new(triggers, None);
+            let mut bytes = DIRTY;
+            for digit in (0..12).map(|place| sequence / 6_usize.pow(place) % 6) {
+                if digit % 2 == 1 && bytes < scheduler.defer_limit {
+                    bytes = scheduler.defer_limit;
+                    scheduler.skip(dirty(bytes));
+                }
+                scheduler.start(dirty(bytes), 0, [None, Some(24 * DIRTY), Some(0)][digit / 2]);
+                bytes = write_under_load(&scheduler, bytes, peak);
+                scheduler.finish();
+            }
+            assert!(bytes <= DIRTY * AHEAD.changed / 3, "{bytes} after sequence {sequence}");
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::tenant::TenantId;
 use super::waiters::Waiters;
 use crate::error::ApiError;
 use replica::node::peak_dirty_bytes;
-use settings::Config;
+use settings::{CHECKPOINT_DIRTY_BYTES, Config};
 
 /// What the process and its traffic with other nodes need.
 const PROCESS: u64 = 150 << 20;
@@ -80,7 +80,8 @@ pub struct Memory {
 
 /// What the node reserves for itself, if that is at most half of the limit.
 fn own_bytes(config: &Config) -> u64 {
-    let pages = PAGES_MIN.max(peak_dirty_bytes(config.checkpoint_ample_bytes()));
+    let pages =
+        PAGES_MIN.max(peak_dirty_bytes(CHECKPOINT_DIRTY_BYTES, config.checkpoint_ample_bytes()));
     (PROCESS + pages).saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
 }
 

@@ -317,8 +317,10 @@ impl Throttle for CheckpointThrottle {
         }
     }
 
+    /// The log is also idle while clients wait for this checkpoint, and they continue only after a
+    /// sync.
     fn sync_every(&self) -> u64 {
-        self.disk.sync_every().max(if self.is_late() { SYNC_EVERY_LATE } else { 0 })
+        if self.is_late() { SYNC_EVERY_LATE } else { self.disk.sync_every().min(SYNC_EVERY_LATE) }
     }
 
     fn use_reserve(&self) -> bool {
@@ -410,6 +412,15 @@ mod tests {
             rested.send(())
         });
         returned.recv_timeout(Duration::from_mins(1)).expect("a rest would wait for the lock");
+    }
+
+    #[test]
+    fn checkpoint_syncs_in_pieces_beside_an_idle_log() {
+        let throttle = CheckpointThrottle::new(Arc::new(DiskThrottle::new(None)));
+        for is_late in [false, true] {
+            throttle.set_late(is_late);
+            assert_eq!(throttle.sync_every(), SYNC_EVERY_LATE);
+        }
     }
 
     fn with_reserve(path: &Path) -> DiskThrottle {
