@@ -6,6 +6,7 @@ import json
 import subprocess
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Any
 
 from figures import middle, quantile, three
@@ -21,13 +22,12 @@ NEIGHBOURS = {
 KEYS = 10_000
 
 
-def quiet_p99(address: str, seconds: float) -> float:
-    """Alternates Put and Range through the JSON gateway, and returns the p99 in milliseconds."""
+def quiet_latencies(address: str, is_done: Callable[[], bool]) -> list[float]:
+    """Alternates Put and Range through the JSON gateway, and returns each call's milliseconds."""
     connection = http.client.HTTPConnection(address, source_address=("127.0.0.2", 0))
     key, end = (base64.b64encode(name).decode() for name in (b"quiet/", b"quiet0"))
     times: list[float] = []
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    while not is_done():
         for call, body in (("put", {"key": key, "value": key}), ("range", {"key": key, "range_end": end})):
             start = time.monotonic()
             connection.request("POST", f"/v3/kv/{call}", json.dumps(body))
@@ -37,7 +37,12 @@ def quiet_p99(address: str, seconds: float) -> float:
                 raise RuntimeError(f"the quiet client got {response.status}: {text!r}")
             times.append(1000 * (time.monotonic() - start))
     connection.close()
-    return float(quantile(times, 0.99))
+    return times
+
+
+def quiet_p99(address: str, seconds: float) -> float:
+    deadline = time.monotonic() + seconds
+    return float(quantile(quiet_latencies(address, lambda: time.monotonic() >= deadline), 0.99))
 
 
 def beside(setup: Any, address: str, load: list[str]) -> float:

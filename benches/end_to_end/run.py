@@ -30,6 +30,7 @@ from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
 from headline import headline, large, plaintext, shared
 from idle import idle
+from imports import imports
 from leases import leases
 from load import KEYS, SIZE
 from neighbour import neighbour
@@ -43,7 +44,7 @@ from watch import watch
 from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
-PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large": large, "space": space,
+PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large": large, "imports": imports, "space": space,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
          "writes": writes, "neighbour": neighbour}
@@ -138,8 +139,8 @@ def main():
     parser.add_argument("--connections", default="1,16,64,256")
     parser.add_argument("--repetitions", type=int)
     parser.add_argument("--seconds", type=int, help="of one measure")
-    parser.add_argument("--keys", type=int, help="stored keys of the gRPC parts except large, and of writes")
-    parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large and space")
+    parser.add_argument("--keys", type=int, help="stored keys of the gRPC parts except large and imports, and of writes")
+    parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large, imports and space")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
@@ -171,7 +172,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
-    over_grpc = {"headline", "shared", "plaintext", "large", "space", "grpc", "objects", "neighbour"}
+    over_grpc = {"headline", "shared", "plaintext", "large", "imports", "space", "grpc", "objects", "neighbour"}
     setup.grpc = built("grpc", arguments.grpc) if over_grpc & set(parts) else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
