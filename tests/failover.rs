@@ -1,30 +1,28 @@
 //! Three real nodes survive `kill -9` of their leader. `tests/processes` has the longer tests of
 //! real clusters.
 
-#[path = "support/process.rs"]
-mod process;
+mod support {
+    mod client;
+    mod pauses;
+    pub(crate) mod process;
+    mod timing;
+}
 
 use std::sync::Mutex;
 use std::thread;
 
-use process::{Client, Cluster, wait};
+use support::process::{Client, Cluster, wait, wait_for_more};
 
 /// Writes that must be acknowledged before the kill, and again after it.
-const WRITES: usize = 50;
+const WRITES: u64 = 50;
 
 #[test]
 fn acknowledged_writes_survive_a_killed_leader() {
     let mut cluster = Cluster::start(3, "");
     let mut clients: Vec<Client> = cluster.nodes.iter().map(|node| node.client()).collect();
     let acknowledged = Mutex::new(Vec::new());
-    let count = || acknowledged.lock().expect("no panic").len();
-    let await_more_writes = || {
-        let mut last = count();
-        let goal = last + WRITES;
-        while last < goal {
-            last = wait("a write is acknowledged", || Some(count()).filter(|now| *now > last));
-        }
-    };
+    let count = || acknowledged.lock().expect("no panic").len() as u64;
+    let await_more_writes = || wait_for_more("a write is acknowledged", WRITES, count);
     let (leader, term) = cluster.leader_after(0);
 
     thread::scope(|scope| {

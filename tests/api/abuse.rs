@@ -2,6 +2,7 @@
 //! lose their connection or get a refusal, and the others notice nothing.
 
 use crate::support::process;
+use crate::support::timing::{DEADLINE, no_pauses};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
@@ -9,32 +10,10 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use process::{Client, Cluster, Node, wait};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// How long anybody who behaves waits, whatever others do.
-const SOON: Duration = Duration::from_secs(2);
-/// Longer than any limit here, and than closing takes.
-const AT_LAST: Duration = Duration::from_secs(15);
-
-/// As many descriptors as are allowed, for this process and those it starts.
-fn more_descriptors() -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let most = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, most).expect("up to what is allowed");
-    limit.maximum.unwrap_or(u64::MAX)
-}
-
-fn connect(addr: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(addr).expect("somebody listens");
-    stream.set_read_timeout(Some(AT_LAST)).expect("not zero");
-    stream.set_write_timeout(Some(AT_LAST)).expect("not zero");
-    stream.set_nodelay(true).expect("a socket");
-    stream
-}
+use process::{Client, Cluster, Node, connect, wait};
 
 /// All that comes until the connection ends, which it must.
 fn rest(stream: &mut TcpStream) -> String {
@@ -62,95 +41,6 @@ fn status(answer: &str) -> u16 {
 
 fn answers(text: &str) -> usize {
     text.matches("HTTP/1.1 ").count()
-}
-
-fn never_panicked(node: &Node) {
-    let log = fs::read_to_string(node.dir.join("stderr.log")).expect("a log");
-    assert!(!log.contains("panicked"), "{log}");
-}
-
-/// A write that must be answered soon.
-fn write_soon(client: &mut Client, number: u64) {
-    let start = Instant::now();
-    let reply = client.put(&format!("behaved/{}", number % 10), number.to_string());
-    let reply = reply.expect("an answer in time");
-    assert!(matches!(reply.status, 200 | 201), "{}: {}", reply.status, reply.text());
-    assert!(start.elapsed() < SOON, "write {number} took {:?}", start.elapsed());
-}
-
-/// What a slow client does.
-#[derive(Clone, Copy)]
-enum Slow {
-    Silent,
-    Head,
-    Body,
-    Idle,
-}
-
-/// How long the server bore this client.
-fn bore(addr: SocketAddr, slow: Slow, go: &AtomicBool) -> Duration {
-    let mut stream = connect(addr);
-    stream.set_read_timeout(Some(Duration::from_millis(100))).expect("not zero");
-    let start = Instant::now();
-    let head = "PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n";
-    let (first, drip) = match slow {
-        Slow::Silent => ("", ""),
-        Slow::Head => ("GET /livez HTTP/1.1\r\nX: ", "x"),
-        Slow::Body => (head, "x"),
-        Slow::Idle => ("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", ""),
-    };
-    let _ = stream.write_all(first.as_bytes());
-    let mut scrap = [0; 4096];
-    while start.elapsed() < AT_LAST && go.load(Ordering::Relaxed) {
-        match stream.read(&mut scrap) {
-            Ok(0) => return start.elapsed(),
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                if stream.write_all(drip.as_bytes()).is_err() {
-                    return start.elapsed();
-                }
-            }
-            Err(_) => return start.elapsed(),
-        }
-    }
-    start.elapsed()
-}
-
-#[test]
-fn five_hundred_slow_clients_lose_their_connections_and_nobody_else_notices() {
-    let tuning = "[http]\nheader_timeout = \"1s\"\nbody_timeout = \"1s\"\nidle_timeout = \"1s\"\n";
-    let cluster = Cluster::start(1, tuning);
-    let addr = cluster.nodes[0].addr;
-    let (go, left) = (AtomicBool::new(true), AtomicU64::new(500));
-    std::thread::scope(|scope| {
-        let slow: Vec<_> = [Slow::Silent, Slow::Head, Slow::Body, Slow::Idle]
-            .into_iter()
-            .cycle()
-            .take(500)
-            .map(|kind| {
-                let (go, left) = (&go, &left);
-                scope.spawn(move || {
-                    let took = bore(addr, kind, go);
-                    left.fetch_sub(1, Ordering::Relaxed);
-                    took
-                })
-            })
-            .collect();
-        let mut client = Client::to(addr).with_timeout(SOON);
-        let mut number = 0;
-        while left.load(Ordering::Relaxed) > 0 {
-            write_soon(&mut client, number);
-            number += 1;
-        }
-        for one in slow {
-            let took = one.join().expect("no panic");
-            // The limit is 1 s; who sends a body is read from for 2 s more, to see the answer.
-            assert!(took >= Duration::from_millis(900), "closed after {took:?}");
-            assert!(took < Duration::from_secs(8), "closed after {took:?}");
-        }
-        assert!(number > 10, "{number} writes");
-    });
-    never_panicked(&cluster.nodes[0]);
 }
 
 /// A `PUT` with these headers and body, and what an attacker wants to be taken for a request.
@@ -219,70 +109,7 @@ fn whatever_can_be_read_in_two_ways_gets_one_400_and_the_end() {
     assert_eq!(answer.matches("HTTP/1.1 20").count(), 3, "{answer:?}");
     assert_eq!(node.client().read("outer").expect("an answer").body, b"hello world");
     assert_eq!(node.client().read("smuggled").expect("an answer").body, b"1");
-    never_panicked(node);
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
-fn ten_thousand_idle_connections_are_held_and_the_oldest_makes_room() {
-    const KIB_EACH: u64 = 20;
-    let count = 10_000.min(more_descriptors().saturating_sub(5_000));
-    assert!(count >= 1_000, "too few descriptors to show anything: raise `ulimit -Hn`");
-    let tuning = format!(
-        "[limits]\nconnections = {count}\nconnections_per_address = 0\n\
-         [http]\nheader_timeout = \"5m\"\nidle_timeout = \"5m\"\n"
-    );
-    let cluster = Cluster::start(1, &tuning);
-    let node = &cluster.nodes[0];
-    let mut writer = Client::to(node.addr).with_timeout(SOON);
-    write_soon(&mut writer, 0);
-    let before = node.anonymous_bytes();
-    let mut idle = Vec::new();
-    // One place is the writer's; those who looked whether it is ready may still hold theirs.
-    let mut opened = 0;
-    while opened + 1 < count {
-        let mut stream = connect(node.addr);
-        // Every tenth has said something before.
-        if opened % 10 == 0 {
-            stream
-                .write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
-                .expect("it listens");
-            let got = stream.read(&mut [0; 4096]).expect("an answer");
-            assert!(got > 0, "connection {opened} was refused");
-        }
-        idle.push(stream);
-        opened += 1;
-        if opened % 500 == 0 {
-            write_soon(&mut writer, opened);
-        }
-    }
-    // Each client that comes now is served, and soon the first of them has to go.
-    idle[0].set_nonblocking(true).expect("a socket");
-    let mut late = Vec::new();
-    wait("the oldest is closed", || {
-        let mut client = node.client();
-        let answer = client.get("/v1/keys/behaved/0").expect("it is served");
-        assert_eq!(answer.status, 200);
-        late.push(client);
-        matches!(idle[0].peek(&mut [0]), Ok(0)).then_some(())
-    });
-    let each = node.anonymous_bytes().saturating_sub(before) / count;
-    assert!(each <= KIB_EACH << 10, "{each} bytes for each connection");
-    for number in 0..50 {
-        write_soon(&mut writer, number);
-        let alive = node.client().with_timeout(SOON).get("/livez").expect("a place");
-        assert_eq!(alive.status, 200);
-    }
-    // The others are still there, and all are of use.
-    for stream in idle.iter_mut().skip(500).rev().step_by(999) {
-        stream
-            .write_all(b"GET /v1/keys/behaved/0 HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            .expect("open");
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).expect("an answer");
-        assert_eq!(&answer, b"HTTP/1.1 200");
-    }
-    never_panicked(node);
+    node.assert_no_panic();
 }
 
 #[test]
@@ -347,7 +174,7 @@ fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
     // Ten who announce ten times as much as may be, and send nothing, keep nobody out.
     let silent: Vec<TcpStream> = (0..10).map(|_| announce()).collect();
     let mut client = node.client();
-    write_soon(&mut client, 0);
+    assert_eq!(client.put("small/0", "x").expect("a response").status, 201);
     wait("a write", || other_put(node).filter(|reply| reply.status < 300));
     drop(silent);
     let large = fill_the_budget(node, head, 1.0);
@@ -361,7 +188,7 @@ fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
     assert!(problem["actual"].as_u64() > Some(3 << 18), "{problem}");
     assert_eq!(problem["retryable"], true);
     // What is small still fits, also in chunks.
-    write_soon(&mut client, 1);
+    assert_eq!(client.put("small/1", "x").expect("a response").status, 201);
     let large = large.map(|mut stream| {
         stream.write_all(&vec![b'x'; 48_576]).expect("it is read");
         stream
@@ -415,6 +242,7 @@ fn a_batch_counts_what_it_has_not_written() {
 
 #[test]
 fn who_takes_nothing_of_an_answer_loses_the_connection() {
+    no_pauses();
     let tuning = "[limits]\nin_flight = 1\n[http]\nwrite_timeout = \"3s\"\nidle_timeout = \"5m\"\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
@@ -449,6 +277,7 @@ fn who_takes_nothing_of_an_answer_loses_the_connection() {
 
 #[test]
 fn an_answer_that_is_made_and_not_taken_is_given_up_too() {
+    no_pauses();
     let tuning = "[limits]\nconnections = 1\n\
                   [http]\nwrite_timeout = \"1s\"\nidle_timeout = \"5m\"\nheader_timeout = \"5m\"\n";
     let cluster = Cluster::start(1, tuning);
@@ -622,7 +451,7 @@ fn mutate(random: &mut Random, sound: &[Vec<u8>]) -> Vec<u8> {
 fn twenty_thousand_broken_requests_do_no_harm() {
     const REQUESTS: u64 = 20_000;
     const THREADS: u64 = 8;
-    let cluster = Cluster::start(1, "[http]\nheader_timeout = \"2s\"\nbody_timeout = \"2s\"\n");
+    let cluster = Cluster::start(1, "");
     let node = &cluster.nodes[0];
     let mut client = node.client();
     for number in 0..50 {
@@ -662,7 +491,7 @@ fn twenty_thousand_broken_requests_do_no_harm() {
     assert!(refused > REQUESTS / 10 && refused < answered, "{refused} of {answered} refused");
     assert_eq!(client.list("kept/").expect("a listing"), kept);
     assert_eq!(client.get("/readyz").expect("an answer").status, 200);
-    never_panicked(node);
+    node.assert_no_panic();
 }
 
 #[test]
@@ -683,9 +512,9 @@ fn what_is_too_large_is_refused_before_it_costs_memory() {
     let chunk = [b"10000\r\n".as_slice(), &[b'x'; 0x10000], b"\r\n"].concat();
     let start = Instant::now();
     let taken = std::iter::from_fn(|| stream.write_all(&chunk).ok())
-        .take_while(|()| start.elapsed() < AT_LAST)
+        .take_while(|()| start.elapsed() < DEADLINE)
         .count();
-    assert!(start.elapsed() < AT_LAST, "{taken} chunks of 64 KiB were taken, and no end");
+    assert!(start.elapsed() < DEADLINE, "{taken} chunks of 64 KiB were taken, and no end");
     let answer = rest(&mut stream);
     assert!(answer.is_empty() || status(&answer) == 413, "{answer}");
     let long = "x".repeat(20 << 10);
@@ -719,7 +548,7 @@ fn what_is_too_large_is_refused_before_it_costs_memory() {
     assert_eq!(client.read("a").expect("an answer").status, 404);
     let grown = node.anonymous_bytes().saturating_sub(before);
     assert!(grown < 64 << 20, "{grown} bytes");
-    never_panicked(node);
+    node.assert_no_panic();
 }
 
 /// Every file and directory below, as paths.

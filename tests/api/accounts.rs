@@ -9,7 +9,8 @@ use testing::Rng;
 use super::auth::{ask, guarded};
 use crate::support::http::{Connection, Server};
 use crate::support::jwt;
-use crate::support::process::{stays, wait};
+use crate::support::process::{poll_steadily, wait};
+use crate::support::timing::{if_within, repeat_if_too_slow};
 
 /// A caller of the REST API and of etcd's gateway.
 pub(crate) struct Caller<'a>(pub(crate) &'a Server, pub(crate) String);
@@ -20,7 +21,7 @@ impl Caller<'_> {
         let (method, target) = line.split_once(' ').expect("two words");
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let reply = ask(self.0, &self.1, method, target, &body);
-        (reply.status(), serde_json::from_slice(&reply.body).unwrap_or_default())
+        (reply.status, serde_json::from_slice(&reply.body).unwrap_or_default())
     }
 
     pub(crate) fn status(&self, line: &str) -> u16 {
@@ -76,7 +77,7 @@ pub(crate) fn watch(server: &Server, token: &str) -> Connection {
     let mut connection = server.connect();
     let head = "GET /v1/watch?prefix=app/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer";
     connection.send(format!("{head} {token}\r\n\r\n").as_bytes());
-    assert_eq!(connection.messages(1).status(), 200);
+    assert_eq!(connection.messages(1).status, 200);
     connection
 }
 
@@ -179,18 +180,28 @@ fn the_backup_permission_allows_nothing_else_and_a_backup_holds_no_credentials()
 }
 
 #[test]
-fn a_login_lasts_while_it_is_used_and_ends_with_its_password() {
-    let mut config = Config::default();
-    let ttl = Duration::from_secs(3);
-    config.auth.login_ttl = ttl;
-    let server = Server::start(config);
+fn a_login_lasts_while_it_is_used() {
+    repeat_if_too_slow(Duration::from_secs(3), |ttl| {
+        let mut config = Config::default();
+        config.auth.login_ttl = ttl;
+        let server = Server::start(config);
+        let admin = secure(&server);
+        admin.ok("POST /v1/auth/users", json!({"name": "ann", "password": "secret"}));
+        let idle = admin.log_in("ann", "secret");
+        let busy = if_within(ttl / 3, || admin.log_in("ann", "secret"))?;
+        poll_steadily(ttl + ttl / 10, ttl / 3, || assert_eq!(busy.status("GET /v1/whoami"), 200))?;
+        assert_eq!(idle.status("GET /v1/whoami"), 401);
+        Some(())
+    });
+}
+
+#[test]
+fn a_token_expires_and_a_login_ends_with_its_password() {
+    let server = Server::start(Config::default());
     let admin = secure(&server);
     let password = "x".repeat(72);
     admin.ok("POST /v1/auth/users", json!({"name": "a/b c", "password": password}));
     let short = admin.with(&admin.ok("POST /v1/auth/tokens", json!({"name": "short", "ttl": 1})));
-    let [idle, busy] = [(); 2].map(|()| admin.log_in("a/b c", &password));
-    stays(ttl + ttl / 10, "the login is valid", || busy.status("GET /v1/whoami") == 200);
-    assert_eq!(idle.status("GET /v1/whoami"), 401);
     wait("the token expires", || (short.status("GET /v1/whoami") == 401).then_some(()));
 
     for (name, wrong) in [("a/b c", &*format!("{password}y")), ("nobody", &password)] {

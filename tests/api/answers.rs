@@ -1,10 +1,11 @@
 //! The memory that answers take: it is limited, also for clients that read slowly.
 
 use crate::support::process;
+use crate::support::timing::no_pauses;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use process::{Cluster, PATIENCE, wait};
+use process::{Cluster, wait};
 
 /// In JSON each of these bytes takes six, which no connection holds on its way.
 static LARGE: [u8; 4 << 20] = [1; 4 << 20];
@@ -12,6 +13,7 @@ const JSON: (&str, &str) = ("Accept", "application/json");
 
 #[test]
 fn an_answer_that_is_not_read_counts_and_a_write_is_refused_before_it_happens() {
+    no_pauses();
     let tuning = "[limits]\nvalue = \"4MiB\"\ntxn_bytes = \"4MiB\"\nin_flight_bytes = \"4MiB\"\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
@@ -60,8 +62,9 @@ fn an_answer_that_is_not_read_counts_and_a_write_is_refused_before_it_happens() 
     ];
     // Each waits for three quarters of its timeout.
     let waiting = requests.map(|(method, path, body)| {
-        let mut client = node.client().with_timeout(PATIENCE);
-        client.send(method, path, &[JSON], body).expect("it reads");
+        let mut client = node.client();
+        let target = format!("{path}{}timeout=5s", if path.contains('?') { '&' } else { '?' });
+        client.send(method, &target, &[JSON], body).expect("it reads");
         (method, path, client)
     });
     for (method, path, mut client) in waiting {

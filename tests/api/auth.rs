@@ -90,10 +90,7 @@ fn code(reply: &Reply) -> String {
 fn a_role_reaches_as_far_as_its_prefix_on_every_verb() {
     let server = guarded();
     for key in ["app/a", "public/a", "other", "app"] {
-        assert_eq!(
-            ask(&server, "admin-token", "PUT", &format!("/v1/keys/{key}"), "1").status(),
-            201
-        );
+        assert_eq!(ask(&server, "admin-token", "PUT", &format!("/v1/keys/{key}"), "1").status, 201);
     }
     let txn = |key: &str| format!(r#"{{"then":[{{"put":{{"key":"{key}","value":"2"}}}}]}}"#);
     let reads = |key: &str| format!(r#"{{"if":[{{"key":"{key}","exists":true}}],"then":[]}}"#);
@@ -136,7 +133,7 @@ fn a_role_reaches_as_far_as_its_prefix_on_every_verb() {
         (403, "POST", "/v1/cluster/leader", "{}".into()),
     ] {
         let reply = ask(&server, "app-token", method, target, &body);
-        assert_eq!(reply.status(), status, "{method} {target} {:?}", reply.line);
+        assert_eq!(reply.status, status, "{method} {target} {:?}", reply.line);
         if status == 403 && method != "HEAD" {
             assert_eq!(code(&reply), "forbidden", "{method} {target}");
         }
@@ -147,24 +144,24 @@ fn a_role_reaches_as_far_as_its_prefix_on_every_verb() {
     assert!(text.contains("\"line\":1,\"status\":201") && text.contains("forbidden"), "{text}");
     let other = ask(&server, "admin-token", "GET", "/v1/keys/other", "");
     assert_eq!(other.body, b"1", "nothing was changed");
-    assert_eq!(ask(&server, "reader-token", "GET", "/v1/keys", "").status(), 200);
-    assert_eq!(ask(&server, "reader-token", "GET", "/v1/status", "").status(), 200);
-    assert_eq!(ask(&server, "reader-token", "PUT", "/v1/keys/app/a", "").status(), 403);
+    assert_eq!(ask(&server, "reader-token", "GET", "/v1/keys", "").status, 200);
+    assert_eq!(ask(&server, "reader-token", "GET", "/v1/status", "").status, 200);
+    assert_eq!(ask(&server, "reader-token", "PUT", "/v1/keys/app/a", "").status, 403);
     let lock = r#"{"ttl":"30s"}"#;
-    assert_eq!(ask(&server, "worker-token", "POST", "/v1/locks/jobs/a", lock).status(), 200);
-    assert_eq!(ask(&server, "worker-token", "POST", "/v1/locks/other", lock).status(), 403);
-    assert_eq!(ask(&server, "worker-token", "POST", "/v1/leases", lock).status(), 201);
+    assert_eq!(ask(&server, "worker-token", "POST", "/v1/locks/jobs/a", lock).status, 200);
+    assert_eq!(ask(&server, "worker-token", "POST", "/v1/locks/other", lock).status, 403);
+    assert_eq!(ask(&server, "worker-token", "POST", "/v1/leases", lock).status, 201);
 }
 
 #[test]
 fn whoever_is_not_known_learns_nothing() {
     let server = guarded();
     ask(&server, "admin-token", "PUT", "/v1/keys/public/a", "1");
-    assert_eq!(ask(&server, "", "GET", "/v1/keys/public/a", "").status(), 200);
+    assert_eq!(ask(&server, "", "GET", "/v1/keys/public/a", "").status, 200);
     let mut answers = Vec::new();
     for token in ["", "wrong", "over-token", "app-token2", "app-toke"] {
         let reply = ask(&server, token, "GET", "/v1/keys/app/a", "");
-        assert_eq!((reply.status(), code(&reply).as_str()), (401, "unauthenticated"), "{token}");
+        assert_eq!((reply.status, code(&reply).as_str()), (401, "unauthenticated"), "{token}");
         assert_eq!(reply.header("www-authenticate"), Some("Bearer realm=\"mmapd\""));
         assert_eq!(reply.header("mmapd-revision"), None, "{token}");
         let body: serde_json::Value = serde_json::from_slice(&reply.body).expect("a problem");
@@ -173,11 +170,11 @@ fn whoever_is_not_known_learns_nothing() {
     answers.dedup();
     assert_eq!(answers.len(), 1, "which part was wrong is not said: {answers:?}");
     // What is wrong is refused also where nothing would be needed.
-    assert_eq!(ask(&server, "wrong", "GET", "/v1/keys/public/a", "").status(), 401);
-    assert_eq!(ask(&server, "wrong", "GET", "/v1/no/route", "").status(), 401);
+    assert_eq!(ask(&server, "wrong", "GET", "/v1/keys/public/a", "").status, 401);
+    assert_eq!(ask(&server, "wrong", "GET", "/v1/no/route", "").status, 401);
     for probe in ["/livez", "/readyz"] {
-        assert_eq!(ask(&server, "", "GET", probe, "").status(), 200);
-        assert_eq!(ask(&server, "wrong", "GET", probe, "").status(), 200);
+        assert_eq!(ask(&server, "", "GET", probe, "").status, 200);
+        assert_eq!(ask(&server, "wrong", "GET", probe, "").status, 200);
     }
     // What is the same on every mmapd, so that a browser can ask for a token.
     for page in [
@@ -188,14 +185,14 @@ fn whoever_is_not_known_learns_nothing() {
         "/v1/openapi.json",
         "/v1/openapi-app.json",
     ] {
-        assert_eq!(ask(&server, "", "GET", page, "").status(), 200, "{page}");
+        assert_eq!(ask(&server, "", "GET", page, "").status, 200, "{page}");
     }
-    assert_eq!(ask(&server, "", "GET", "/metrics", "").status(), 401);
+    assert_eq!(ask(&server, "", "GET", "/metrics", "").status, 401);
     let twice = "GET /v1/keys/app/a HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer app-token\r\n\
                  Authorization: Bearer admin-token\r\n\r\n";
     let mut connection = server.connect();
     connection.send(twice.as_bytes());
-    assert_eq!(connection.reply(false).expect("an answer").status(), 401);
+    assert_eq!(connection.reply(false).expect("an answer").status, 401);
 }
 
 #[test]
@@ -216,7 +213,7 @@ fn whoever_may_not_write_is_refused_before_the_body_comes() {
     ] {
         // A body that is waited for is waited for as long as here an answer is.
         let reply = announce(&server, token, method, target).reply(false).expect("an answer");
-        assert_eq!(reply.status(), status, "{token:?} {method} {target}: {}", reply.line);
+        assert_eq!(reply.status, status, "{token:?} {method} {target}: {}", reply.line);
     }
 }
 
@@ -233,17 +230,17 @@ fn where_nothing_is_for_strangers_nothing_is_told_to_them() {
         ("POST", "/v1/raft/vote"),
     ] {
         let reply = ask(&server, "", method, target, "");
-        assert_eq!((reply.status(), code(&reply).as_str()), (401, "unauthenticated"), "{target}");
+        assert_eq!((reply.status, code(&reply).as_str()), (401, "unauthenticated"), "{target}");
     }
-    assert_eq!(announce(&server, "", "POST", "/v1/x").reply(false).expect("one").status(), 401);
+    assert_eq!(announce(&server, "", "POST", "/v1/x").reply(false).expect("one").status, 401);
     for page in
         ["/livez", "/readyz", "/ui", "/ui/icon.svg", "/docs/", "/openapi.json", "/v1/openapi.json"]
     {
-        assert_eq!(ask(&server, "", "GET", page, "").status(), 200, "{page}");
+        assert_eq!(ask(&server, "", "GET", page, "").status, 200, "{page}");
     }
     // Whoever has a token without rights learns from no refusal how far the cluster is.
     let reply = ask(&server, "nobody-token", "GET", "/v1/keys/%zz", "");
-    assert_eq!(reply.status(), 400);
+    assert_eq!(reply.status, 400);
     for name in ["mmapd-term", "mmapd-revision", "mmapd-node", "mmapd-cluster"] {
         assert_eq!(reply.header(name), None);
         let known = ask(&server, "app-token", "GET", "/v1/keys/%zz", "");
@@ -262,7 +259,7 @@ fn watch(server: &Server, token: &str) -> Connection {
         "GET /v1/watch?prefix=app/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
     );
     connection.send(head.as_bytes());
-    assert_eq!(connection.messages(1).status(), 200);
+    assert_eq!(connection.messages(1).status, 200);
     connection
 }
 
@@ -288,7 +285,7 @@ fn a_watch_ends_with_its_token() {
     known.replace_with(&access_of(&less));
     denied(app);
     denied(reader);
-    assert_eq!(ask(&server, "other", "PUT", "/v1/keys/app/x", "1").status(), 201);
+    assert_eq!(ask(&server, "other", "PUT", "/v1/keys/app/x", "1").status, 201);
     let mut admin = admin;
     admin.chunks_until("\"key\":\"app/x\"");
     known.replace_with(&access_of(""));
@@ -314,18 +311,18 @@ fn a_stream_of_a_node_ends_with_its_secret() {
     let both = directory.clone().with_secrets(vec![other.clone(), SECRET.into()]);
     known.replace_with(&SharedAuthStore::new(both));
     known.replace_with(&SharedAuthStore::new(directory.with_secrets(vec![other])));
-    assert_eq!(stream.reply(false).expect("an answer").status(), 401);
-    assert_eq!(begin().reply(false).expect("an answer").status(), 401);
+    assert_eq!(stream.reply(false).expect("an answer").status, 401);
+    assert_eq!(begin().reply(false).expect("an answer").status, 401);
 }
 
 #[test]
 fn what_hangs_on_a_lease_is_guarded_like_other_keys() {
     let server = guarded();
     let lease = ask(&server, "worker-token", "POST", "/v1/leases", r#"{"ttl":"1h","id":7}"#);
-    assert_eq!(lease.status(), 201);
+    assert_eq!(lease.status, 201);
     for key in ["app/a", "public/b"] {
         let target = format!("/v1/keys/{key}?lease=7");
-        assert_eq!(ask(&server, "admin-token", "PUT", &target, "1").status(), 201);
+        assert_eq!(ask(&server, "admin-token", "PUT", &target, "1").status, 201);
     }
     let attached = |token: &str| {
         let reply = ask(&server, token, "GET", "/v1/leases/7?keys=true", "");
@@ -337,21 +334,21 @@ fn what_hangs_on_a_lease_is_guarded_like_other_keys() {
     assert_eq!(attached("admin-token"), ["app/a", "public/b"]);
     assert!(attached("worker-token").is_empty());
     let reply = ask(&server, "worker-token", "DELETE", "/v1/leases/7", "");
-    assert_eq!((reply.status(), code(&reply).as_str()), (403, "forbidden"));
-    assert_eq!(ask(&server, "admin-token", "GET", "/v1/keys/app/a", "").status(), 200);
-    assert_eq!(ask(&server, "admin-token", "DELETE", "/v1/leases/7", "").status(), 200);
+    assert_eq!((reply.status, code(&reply).as_str()), (403, "forbidden"));
+    assert_eq!(ask(&server, "admin-token", "GET", "/v1/keys/app/a", "").status, 200);
+    assert_eq!(ask(&server, "admin-token", "DELETE", "/v1/leases/7", "").status, 200);
     // The lease that is made for a lock goes with it.
     let taken = ask(&server, "worker-token", "POST", "/v1/locks/jobs/a", r#"{"ttl":"1h"}"#);
     let taken: serde_json::Value = serde_json::from_slice(&taken.body).expect("JSON");
     let target = format!("/v1/keys/app/c?lease={}", taken["lease"]);
-    assert_eq!(ask(&server, "app-token", "PUT", &target, "1").status(), 201);
+    assert_eq!(ask(&server, "app-token", "PUT", &target, "1").status, 201);
     let release = format!("/v1/locks/jobs/a?token={}", taken["token"]);
-    assert_eq!(ask(&server, "worker-token", "DELETE", &release, "").status(), 403);
-    assert_eq!(ask(&server, "admin-token", "DELETE", "/v1/keys/app/c", "").status(), 200);
-    assert_eq!(ask(&server, "worker-token", "DELETE", &release, "").status(), 200);
+    assert_eq!(ask(&server, "worker-token", "DELETE", &release, "").status, 403);
+    assert_eq!(ask(&server, "admin-token", "DELETE", "/v1/keys/app/c", "").status, 200);
+    assert_eq!(ask(&server, "worker-token", "DELETE", &release, "").status, 200);
     // One that carries nothing is its maker's to end.
     ask(&server, "worker-token", "POST", "/v1/leases", r#"{"ttl":"1h","id":8}"#);
-    assert_eq!(ask(&server, "worker-token", "DELETE", "/v1/leases/8", "").status(), 200);
+    assert_eq!(ask(&server, "worker-token", "DELETE", "/v1/leases/8", "").status, 200);
 }
 
 #[test]
@@ -366,16 +363,16 @@ fn pages_of_other_servers_change_nothing() {
     let host = format!("Host: {}\r\n", server.address);
     for lines in ["Sec-Fetch-Site: cross-site\r\n", "Origin: http://evil.example\r\n"] {
         let reply = put(&format!("{host}{lines}"));
-        assert_eq!((reply.status(), code(&reply).as_str()), (403, "forbidden"), "{lines}");
+        assert_eq!((reply.status, code(&reply).as_str()), (403, "forbidden"), "{lines}");
     }
     for lines in ["", &host.repeat(2)] {
         let reply = put(lines);
-        assert_eq!((reply.status(), code(&reply).as_str()), (400, "bad-request"), "{lines}");
+        assert_eq!((reply.status, code(&reply).as_str()), (400, "bad-request"), "{lines}");
     }
-    assert_eq!(server.ask("GET", "/v1/keys/a").status(), 404, "nothing was written");
+    assert_eq!(server.ask("GET", "/v1/keys/a").status, 404, "nothing was written");
     // The pages that come from here.
     let own = format!("{host}Origin: http://{}\r\nSec-Fetch-Site: same-origin\r\n", server.address);
-    assert_eq!(put(&own).status(), 201);
+    assert_eq!(put(&own).status, 201);
 }
 
 /// One request with these headers.
@@ -406,15 +403,15 @@ fn a_node_without_tokens_is_reached_by_its_own_names_alone() {
         ("GET", "/v1/nothing"),
     ] {
         let reply = of(method, target, "evil.example:3001");
-        assert_eq!((reply.status(), code(&reply).as_str()), (421, "misdirected"), "{target}");
+        assert_eq!((reply.status, code(&reply).as_str()), (421, "misdirected"), "{target}");
         let text = String::from_utf8_lossy(&reply.body).into_owned();
         assert!(text.contains("http.hosts") && text.contains("evil.example"), "{text}");
     }
     for host in ["localhost", "127.0.0.1:1", "[::1]", "KV.example:80", "other.example"] {
-        assert_eq!(of("GET", "/v1/keys", host).status(), 200, "{host}");
+        assert_eq!(of("GET", "/v1/keys", host).status, 200, "{host}");
     }
     for probe in ["/livez", "/readyz", "/metrics"] {
-        assert_eq!(of("GET", probe, "evil.example").status(), 200, "{probe}");
+        assert_eq!(of("GET", probe, "evil.example").status, 200, "{probe}");
     }
 }
 
@@ -424,7 +421,7 @@ fn an_open_node_accepts_any_name_and_says_so() {
     cluster.start_all();
     let node = &cluster.nodes[0];
     let of =
-        |host: &str| ask_with(node.addr, "GET", "/v1/keys", &format!("Host: {host}\r\n")).status();
+        |host: &str| ask_with(node.addr, "GET", "/v1/keys", &format!("Host: {host}\r\n")).status;
     assert_eq!(of("kv.example"), 200);
     assert!(node.log_tail().contains("set http.hosts"), "{}", node.log_tail());
     node.tune("[http]\nhosts = \"kv.example\"\n");
@@ -439,7 +436,7 @@ fn a_node_that_waits_for_its_cluster_is_guarded_too() {
     let node = &mut cluster.nodes[0];
     node.spawn();
     wait("it answers", || node.client().get("/livez").ok());
-    let found = |headers: &str| ask_with(node.addr, "POST", "/v1/cluster/found", headers).status();
+    let found = |headers: &str| ask_with(node.addr, "POST", "/v1/cluster/found", headers).status;
     assert_eq!(found("Host: evil.example\r\n"), 421);
     assert_eq!(found("Host: localhost\r\nSec-Fetch-Site: cross-site\r\n"), 403);
     assert_eq!(found("Host: localhost\r\n"), 400, "it is heard, and says nothing");
@@ -449,7 +446,7 @@ fn a_node_that_waits_for_its_cluster_is_guarded_too() {
 fn pages_embed_nothing_from_here_and_run_no_values() {
     let server = Server::start(Config::default());
     let host = "Host: localhost\r\n";
-    assert_eq!(ask_with(server.address, "PUT", "/v1/keys/a", host).status(), 201);
+    assert_eq!(ask_with(server.address, "PUT", "/v1/keys/a", host).status, 201);
     let policy = |reply: &Reply| reply.header("cross-origin-resource-policy").map(str::to_owned);
     let targets = ["/v1/keys/a", "/v1/keys/b", "/ui", "/livez", "/metrics", "/nothing", "/docs/"];
     for target in targets {
@@ -470,7 +467,7 @@ fn pages_embed_nothing_from_here_and_run_no_values() {
     ] {
         let headers = format!("{host}Sec-Fetch-Dest: {dest}\r\n");
         let reply = ask_with(server.address, "GET", target, &headers);
-        assert_eq!(reply.status(), status, "{target} as {dest}");
+        assert_eq!(reply.status, status, "{target} as {dest}");
     }
 }
 
@@ -492,7 +489,7 @@ fn only_nodes_take_part_in_the_protocol() {
             [("", 401), ("wrong", 401), ("over-token", 401), ("admin-token", 403)]
         {
             let reply = ask(&server, token, method, target, "\0\0\0\x01garbage");
-            assert_eq!(reply.status(), status, "{route} with {token:?}");
+            assert_eq!(reply.status, status, "{route} with {token:?}");
         }
         // A node is let in, and then told that this is nothing.
         let reply = ask(&server, SECRET, method, target, "\0\0\0\x01garbage");
@@ -501,7 +498,7 @@ fn only_nodes_take_part_in_the_protocol() {
         } else {
             &[400, 404, 413, 421, 422]
         };
-        assert!(expected.contains(&reply.status()), "{route}: {}", reply.line);
+        assert!(expected.contains(&reply.status), "{route}: {}", reply.line);
     }
     assert_eq!(term(), before);
 }
@@ -526,8 +523,8 @@ fn the_log_filter_is_seen_by_observers_and_set_by_operators() {
     for (token, look, set) in
         [("app-token", 403, 403), ("reader-token", 200, 403), ("admin-token", 200, 200)]
     {
-        assert_eq!(ask(&server, token, "GET", "/v1/admin/log", "").status(), look, "{token}");
-        assert_eq!(ask(&server, token, "PUT", "/v1/admin/log", filter).status(), set, "{token}");
+        assert_eq!(ask(&server, token, "GET", "/v1/admin/log", "").status, look, "{token}");
+        assert_eq!(ask(&server, token, "PUT", "/v1/admin/log", filter).status, set, "{token}");
     }
 }
 
@@ -686,10 +683,10 @@ fn tokens_alone_are_for_a_node_alone() {
     // Alone it lets nobody in as a node, and takes no other in.
     let directory = AuthStore::parse(&tokens()).expect("it is right");
     let server = with_access(SharedAuthStore::new(directory));
-    assert_eq!(ask(&server, "", "POST", "/v1/raft/vote", "\0\0\0\x01garbage").status(), 401);
+    assert_eq!(ask(&server, "", "POST", "/v1/raft/vote", "\0\0\0\x01garbage").status, 401);
     let member = r#"{"id":2,"url":"http://127.0.0.1:3002"}"#;
     let reply = ask(&server, "admin-token", "POST", "/v1/cluster/members", member);
-    assert_eq!((reply.status(), code(&reply).as_str()), (422, "unprocessable"));
+    assert_eq!((reply.status, code(&reply).as_str()), (422, "unprocessable"));
 }
 
 #[test]

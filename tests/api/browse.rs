@@ -10,7 +10,7 @@ use crate::support::process::wait;
 
 fn send(server: &Server, token: &str, method: &str, target: &str, body: &str) -> Value {
     let reply = ask(server, token, method, target, body);
-    assert!(reply.status() < 300, "{target}: {}", String::from_utf8_lossy(&reply.body));
+    assert!(reply.status < 300, "{target}: {}", String::from_utf8_lossy(&reply.body));
     serde_json::from_slice(&reply.body).expect("JSON")
 }
 
@@ -47,7 +47,7 @@ fn folders_have_counts_now_and_in_the_past() {
         json!([{"prefix_b64": "/y8=", "keys": 1}]),
         "within the range"
     );
-    assert_eq!(server.ask("GET", "/v1/keys?counts&contains=a").status(), 422);
+    assert_eq!(server.ask("GET", "/v1/keys?counts&contains=a").status, 422);
 }
 
 #[test]
@@ -113,8 +113,8 @@ fn revisions_are_listed_and_compared_in_both_directions() {
         next = page["next"].take();
     }
     assert_eq!(json!(paged), since["items"]);
-    assert_eq!(server.ask("GET", "/v1/diff?from=999").status(), 422);
-    assert_eq!(server.ask("GET", "/v1/history?before=0").status(), 400);
+    assert_eq!(server.ask("GET", "/v1/diff?from=999").status, 422);
+    assert_eq!(server.ask("GET", "/v1/history?before=0").status, 400);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_forgotten_revision_is_not_compared() {
         server.json("/v1/history")["oldest_revision"].as_u64().filter(|oldest| *oldest > then)
     });
     for path in ["/v1/diff?from=", "/v1/diff?to=", "/v1/history?after="] {
-        assert_eq!(server.ask("GET", &format!("{path}{then}")).status(), 410, "{path}");
+        assert_eq!(server.ask("GET", &format!("{path}{then}")).status, 410, "{path}");
     }
 }
 
@@ -141,7 +141,7 @@ fn a_caller_learns_its_rights_and_browses_only_within_them() {
     assert_eq!(who("app-token"), json!({"name": "app", "expires_at": null, "rights": rights}));
     assert_eq!(who("")["rights"], json!([{"verbs": ["read"], "prefix": "public/"}]));
     assert_eq!(who("nobody-token")["rights"], json!([]));
-    assert_eq!(ask(&server, "over-token", "GET", "/v1/whoami", "").status(), 401);
+    assert_eq!(ask(&server, "over-token", "GET", "/v1/whoami", "").status, 401);
     for path in [
         "diff",
         "diff?prefix=ap",
@@ -153,7 +153,7 @@ fn a_caller_learns_its_rights_and_browses_only_within_them() {
         "cluster/status",
     ] {
         assert_eq!(
-            ask(&server, "app-token", "GET", &format!("/v1/{path}"), "").status(),
+            ask(&server, "app-token", "GET", &format!("/v1/{path}"), "").status,
             403,
             "{path}"
         );

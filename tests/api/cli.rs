@@ -9,9 +9,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::time::Duration;
 
 use crate::support::process::{free_port, probe_port};
+use crate::support::timing::DEADLINE;
 
 /// The daemon with an empty environment, in a directory of its own.
 fn mmapd(dir: &Path, args: &[&str]) -> Command {
@@ -36,7 +36,7 @@ impl Watchdog {
         let pid = child.id().to_string();
         let (off, patience) = mpsc::channel();
         std::thread::spawn(move || {
-            if patience.recv_timeout(Duration::from_secs(30)) == Err(RecvTimeoutError::Timeout) {
+            if patience.recv_timeout(DEADLINE) == Err(RecvTimeoutError::Timeout) {
                 let _ = Command::new("kill").args(["-s", "KILL", &pid]).status();
             }
         });
@@ -198,7 +198,7 @@ impl Running {
 
     pub(crate) fn get(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .unwrap();
         let mut answer = String::new();
@@ -231,7 +231,7 @@ fn a_node_says_ready_serves_metrics_and_ends_on_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("notify");
     let supervisor = UnixDatagram::bind(&socket).unwrap();
-    supervisor.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    supervisor.set_read_timeout(Some(DEADLINE)).unwrap();
     let node = Running::start(dir.path(), &[("NOTIFY_SOCKET", socket.to_str().unwrap())]);
     let mut told = [0; 32];
     let len = supervisor.recv(&mut told).unwrap();

@@ -6,10 +6,10 @@ mod credentials;
 mod evictions;
 mod late_tokens;
 mod origins;
-mod proxy;
 mod scopes;
 
 use crate::support;
+use crate::support::timing::{DEADLINE, if_within, repeat_if_too_slow};
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -23,11 +23,9 @@ use client::{
 };
 use mmapd::config::Config;
 use support::http::Server;
-use support::process::{Cluster, free_port, pause, wait};
+use support::process::{Cluster, free_port, pause, poll_steadily, wait, wait_for_more};
 use tokio::runtime::Runtime;
 
-/// Longer than anything takes.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// A time that never passes during a test.
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -38,7 +36,7 @@ fn runtime() -> Runtime {
 
 /// Runs it to its end, which must come.
 fn run<T>(test: impl Future<Output = T>) -> T {
-    let end = runtime().block_on(async { tokio::time::timeout(PATIENCE, test).await });
+    let end = runtime().block_on(async { tokio::time::timeout(DEADLINE, test).await });
     end.expect("it ends in time")
 }
 
@@ -371,17 +369,6 @@ fn leases_end_when_nobody_keeps_them() {
         refused(client.revoke(7).await, "not-found");
         refused(client.keep_alive(7).await, "not-found");
 
-        // A session outlives its time to live, and knows when it is over.
-        let session = client.session(seconds(1)).await?;
-        let mut ends = client.watch().key("worker").start().await?;
-        client.put("worker", "here").lease(session.lease()).await?;
-        assert_eq!(ends.next().await?.changes[0].kind, ChangeKind::Put);
-        let outlived = tokio::time::timeout(seconds(3), ends.next()).await;
-        assert!(outlived.is_err() && session.is_alive(), "{outlived:?}");
-        client.revoke(session.lease()).await?;
-        session.lost().await;
-        assert!(!session.is_alive());
-        session.end().await?;
         let other = client.session(seconds(30)).await?;
         let id = other.lease();
         other.end().await?;
@@ -389,6 +376,28 @@ fn leases_end_when_nobody_keeps_them() {
         Ok::<_, Error>(())
     })
     .expect("no refusal");
+}
+
+#[test]
+fn session_outlives_its_ttl_and_notices_a_revocation() -> Result<(), Error> {
+    let ((_server, client), runtime) = (alone(), runtime());
+    let session = repeat_if_too_slow(seconds(1), |ttl| {
+        let session = if_within(ttl / 4, || runtime.block_on(client.session(ttl)))?;
+        let session = session.expect("a session");
+        // While these writes are quick, so are the renewals.
+        poll_steadily(3 * ttl, ttl / 4, || {
+            let write = client.put("worker", "here").lease(session.lease());
+            runtime.block_on(write.into_future()).expect("the lease exists");
+            assert!(session.is_alive());
+        })?;
+        Some(session)
+    });
+    run(async {
+        client.revoke(session.lease()).await?;
+        session.lost().await;
+        assert!(!session.is_alive());
+        session.end().await
+    })
 }
 
 #[test]
@@ -722,10 +731,10 @@ fn a_node_that_freezes_in_an_answer_is_left() {
         let mut backup = client.backup().await.expect("it begins");
         assert_eq!(backup.revision, 7);
         assert_eq!(backup.next().await.expect("a piece").expect("there is more"), "some of it");
-        let error = tokio::time::timeout(PATIENCE, backup.next()).await.expect("it does not hang");
+        let error = tokio::time::timeout(DEADLINE, backup.next()).await.expect("it does not hang");
         assert!(matches!(error, Err(Error::Broken(_))), "{error:?}");
         let mut lines = client.list().lines().await.expect("it begins");
-        let error = tokio::time::timeout(PATIENCE, lines.next()).await.expect("it does not hang");
+        let error = tokio::time::timeout(DEADLINE, lines.next()).await.expect("it does not hang");
         assert!(matches!(error, Err(Error::Broken(_))), "{error:?}");
     });
 }
@@ -749,7 +758,7 @@ fn an_attempt_has_time_for_its_body() {
             builder.response_timeout(response_timeout).attempts(1).build().expect("a URL")
         };
         assert!(ask(Duration::ZERO).backup().await.is_err());
-        let late = ask(PATIENCE).list().lines().await;
+        let late = ask(DEADLINE).list().lines().await;
         assert!(late.is_ok(), "{late:?}");
     });
 }
@@ -894,8 +903,7 @@ fn leaders_are_killed_and_every_write_happens_once() {
     let mut term = 0;
     for _ in 0..ROUNDS {
         let (leader, now) = cluster.leader_after(term);
-        let goal = acknowledged.load(Ordering::SeqCst) + 100;
-        wait("writes go on", || (acknowledged.load(Ordering::SeqCst) >= goal).then_some(()));
+        wait_for_more("writes go on", 100, || acknowledged.load(Ordering::SeqCst) as u64);
         cluster.nodes[leader].kill();
         term = now;
         cluster.leader_after(term);
@@ -908,7 +916,7 @@ fn leaders_are_killed_and_every_write_happens_once() {
     });
     runtime.block_on(async { client(0).put("count/end", "").await }).expect("a last write");
     for watch in watches {
-        let ended = runtime.block_on(async { tokio::time::timeout(PATIENCE, watch).await });
+        let ended = runtime.block_on(async { tokio::time::timeout(DEADLINE, watch).await });
         let seen = ended.expect("in time").expect("no panic").expect("no watch fails");
         assert_eq!(seen, counts);
     }

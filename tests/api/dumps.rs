@@ -17,7 +17,7 @@ fn ask(node: &Running, method: &str, path: &str, body: &str) -> Value {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}");
     connection.send(format!("{head}\r\n\r\n{body}").as_bytes());
     let reply = connection.reply(false).unwrap();
-    assert!(reply.status() < 300, "{method} {path}: {}", reply.line);
+    assert!(reply.status < 300, "{method} {path}: {}", reply.line);
     serde_json::from_slice(&reply.body).unwrap()
 }
 

@@ -58,7 +58,7 @@ fn observing_an_election_without_a_leader_gets_its_status_at_once() {
     let head = "POST /v3/election/observe HTTP/1.1\r\nHost: x\r\nContent-Length";
     let mut observer = server.connect();
     observer.send(format!("{head}: {}\r\n\r\n{body}", body.len()).as_bytes());
-    assert_eq!(observer.messages(0).status(), 200);
+    assert_eq!(observer.messages(0).status, 200);
     let anyone = Caller(&server, String::new());
     anyone.ok("POST /v3/lease/grant", json!({"ID": 7, "TTL": 60}));
     anyone.ok("POST /v3/election/campaign", json!({"name": "YQ==", "lease": 7, "value": "bWU="}));

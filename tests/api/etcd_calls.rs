@@ -25,7 +25,7 @@ pub(crate) fn put(server: &Server, key: &str, value: &str) -> u64 {
 
 fn rest(server: &Server, method: &str, target: &str, body: &Value) -> (u16, Value) {
     let reply = ask(server, "", method, target, &body.to_string());
-    (reply.status(), serde_json::from_slice(&reply.body).expect("JSON"))
+    (reply.status, serde_json::from_slice(&reply.body).expect("JSON"))
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn rest_shows_the_leases_of_etcd_exactly() {
     }
     let all = call(&server, "kv/range", json!({"key": "\0", "range_end": "\0"}));
     assert_eq!(all["count"], "1", "a lock of REST is no key");
-    assert_eq!(server.ask("DELETE", &format!("/v1/leases/{large}")).status(), 200);
+    assert_eq!(server.ask("DELETE", &format!("/v1/leases/{large}")).status, 200);
     assert_eq!(call(&server, "lease/timetolive", json!({"ID": large}))["TTL"], "-1");
 }
 
@@ -106,13 +106,13 @@ fn history_stays_for_its_age_unless_it_is_dropped() {
         (["1", "2", "3", "4", "5"].map(|value| put(&server, "a", value)), server)
     };
     let status =
-        |server: &Server, at: u64| server.ask("GET", &format!("/v1/keys/a?revision={at}")).status();
+        |server: &Server, at: u64| server.ask("GET", &format!("/v1/keys/a?revision={at}")).status;
     let ((at, long), (brief_at, brief)) = (server_with(3_600_000), server_with(300));
     wait("old changes go", || (status(&brief, brief_at[0]) == 410).then_some(()));
     stays(std::time::Duration::from_millis(300), "young ones stay", || status(&long, at[0]) == 200);
 
-    let drop_before = |at: u64| long.ask("DELETE", &format!("/v1/history?before={at}")).status();
-    assert_eq!([drop_before(at[4] + 9), long.ask("DELETE", "/v1/history").status()], [422, 400]);
+    let drop_before = |at: u64| long.ask("DELETE", &format!("/v1/history?before={at}")).status;
+    assert_eq!([drop_before(at[4] + 9), long.ask("DELETE", "/v1/history").status], [422, 400]);
     assert_eq!(drop_before(at[1]), 200);
     assert_eq!([status(&long, at[0]), status(&long, at[1])], [410, 200]);
     call(&long, "kv/compaction", json!({"revision": at[4], "physical": true}));
@@ -192,7 +192,7 @@ fn an_alarm_stops_all_writes_that_grow() {
     let refused = gateway(server.address, "kv/put", json!({"key": "a"}));
     assert_eq!(refused, Err("429 8 etcdserver: mvcc: database space exceeded".into()));
     assert_eq!(
-        [rest(&server, "PUT", "/v1/keys/a", &json!(1)).0, server.ask("GET", "/health").status()],
+        [rest(&server, "PUT", "/v1/keys/a", &json!(1)).0, server.ask("GET", "/health").status],
         [507, 503]
     );
     assert_eq!(alarm("DEACTIVATE"), json!([{"memberID": "1", "alarm": "NOSPACE"}]));
@@ -238,7 +238,7 @@ fn all_of_it_can_be_turned_off() {
     config.etcd.enabled = false;
     let server = Server::start(config);
     assert_eq!(
-        [server.ask("POST", "/v3/kv/range").status(), server.ask("GET", "/version").status()],
+        [server.ask("POST", "/v3/kv/range").status, server.ask("GET", "/version").status],
         [404; 2]
     );
     let http2 = Http2::to(server.address);

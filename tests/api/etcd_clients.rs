@@ -64,7 +64,7 @@ fn without_auto_compaction_only_clients_trim_the_history() {
     let server = Server::start(config);
     let written = ["1", "2", "3"].map(|value| put(&server, "a", value));
     // Its expiry shows that a sweep has run.
-    assert_eq!(server.ask("PUT", "/v1/keys/short?ttl=1ms").status(), 201);
+    assert_eq!(server.ask("PUT", "/v1/keys/short?ttl=1ms").status, 201);
     wait("a sweep", || (server.json("/v1/status")["keys"] == 1).then_some(()));
     let old = call(&server, "kv/range", json!({"key": "a", "revision": written[0]}));
     assert_eq!(old["kvs"][0]["value"], "1");
@@ -77,7 +77,7 @@ fn both_apis_have_the_same_oldest_revision() {
     let written = ["0", "1", "2", "3", "4"].map(|value| put(&server, "a", value));
     let has_oldest = |oldest: u64| {
         for revision in written {
-            let rest = server.ask("GET", &format!("/v1/keys/a?revision={revision}")).status();
+            let rest = server.ask("GET", &format!("/v1/keys/a?revision={revision}")).status;
             let etcd =
                 gateway(server.address, "kv/range", json!({"key": "a", "revision": revision}));
             let wanted = if revision < oldest { (410, false) } else { (200, true) };
@@ -87,7 +87,7 @@ fn both_apis_have_the_same_oldest_revision() {
     };
     call(&server, "kv/compaction", json!({"revision": written[1]}));
     has_oldest(written[1]);
-    assert_eq!(server.ask("DELETE", &format!("/v1/history?before={}", written[3])).status(), 200);
+    assert_eq!(server.ask("DELETE", &format!("/v1/history?before={}", written[3])).status, 200);
     has_oldest(written[3]);
 }
 
@@ -189,7 +189,7 @@ fn a_new_member_is_unstarted_and_never_has_the_id_of_a_removed_one() {
 #[test]
 fn the_probes_of_etcd_take_their_parameters() {
     let server = Server::start(Config::default());
-    let status = |path: &str| server.ask("GET", path).status();
+    let status = |path: &str| server.ask("GET", path).status;
     wait("it is ready", || (status("/health") == 200).then_some(()));
     call(&server, "maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"}));
     for (path, wanted) in [

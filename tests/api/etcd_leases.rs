@@ -17,7 +17,7 @@ impl User<'_> {
     fn send(&self, method: &str, target: &str, body: Value) -> (u16, String) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let reply = ask(self.server, &self.token, method, target, &body);
-        (reply.status(), String::from_utf8(reply.body).expect("text"))
+        (reply.status, String::from_utf8(reply.body).expect("text"))
     }
 
     #[track_caller]

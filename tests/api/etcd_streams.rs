@@ -141,7 +141,7 @@ fn a_watch_of_the_gateway_outlives_its_request_and_ends_with_its_node() {
         )
         .as_bytes(),
     );
-    assert_eq!(watch.messages(0).status(), 200);
+    assert_eq!(watch.messages(0).status, 200);
     watch.chunks_until(r#""watch_id":"1","created":true"#);
     put(&server, "b", "1");
     watch.chunks_until(r#""value":"MQ==""#);

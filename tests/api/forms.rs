@@ -331,7 +331,7 @@ fn bodies_are_read_in_all_forms_of_text() {
         );
         connection.send(&[head.as_bytes(), b"\r\n\r\n", body].concat());
         let reply = connection.reply(false).unwrap();
-        (reply.status(), String::from_utf8(reply.body).unwrap())
+        (reply.status, String::from_utf8(reply.body).unwrap())
     };
     let txn = "{\"then\":\n[{\"put\":{\"key\":\"a\",\"value\":\"Z\u{fc}rich\"}}]}\n";
     let bodies = [
@@ -427,7 +427,7 @@ fn a_table_of_tokens_may_have_blanks_capitals_and_a_date_in_quotes() {
     let ask = |method: &str, path: &str| {
         let mut connection = Connection::to(node.address.parse().unwrap());
         connection.send(format!("{method} {path} HTTP/1.1\r\n{head}\r\n\r\n1").as_bytes());
-        connection.reply(false).unwrap().status()
+        connection.reply(false).unwrap().status
     };
     assert_eq!((ask("PUT", "/v1/keys/a"), ask("POST", "/v1/leases")), (201, 403));
 }

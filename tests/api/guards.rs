@@ -2,6 +2,7 @@
 //! that are dropped, also behind a load balancer that keeps the connection of a client that is gone.
 
 use crate::support;
+use crate::support::timing::DEADLINE;
 
 use std::io::copy;
 use std::net::{TcpListener, TcpStream};
@@ -21,7 +22,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 fn run<T>(test: impl Future<Output = Result<T, Error>>) -> T {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let end = runtime.block_on(async { tokio::time::timeout(MINUTE, test).await });
+    let end = runtime.block_on(async { tokio::time::timeout(DEADLINE, test).await });
     end.expect("it ends in time").expect("no refusal")
 }
 

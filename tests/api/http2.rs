@@ -14,7 +14,8 @@ use mmapd::config::Config;
 use super::tls::{Authority, alone, runtime, secure, trusting};
 use crate::support::etcd::Http2;
 use crate::support::http::Server;
-use crate::support::process::{Cluster, PATIENCE, wait};
+use crate::support::process::{Cluster, wait};
+use crate::support::timing::DEADLINE;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Types of frames (RFC 9113, 6).
@@ -58,7 +59,7 @@ impl Raw {
     fn to(address: std::net::SocketAddr) -> Self {
         let mut raw = Self(TcpStream::connect(address).expect("it listens"));
         raw.0
-            .set_read_timeout(Some(PATIENCE))
+            .set_read_timeout(Some(DEADLINE))
             .and_then(|()| raw.0.set_nodelay(true))
             .expect("open");
         PREFACE.chunks(1).for_each(|byte| raw.send(byte));
@@ -216,7 +217,7 @@ fn a_body_that_breaks_off_is_not_stored() {
         call.finish(body.into());
         assert!(call.next::<PutResponse>().expect_err(wanted).starts_with(wanted));
     }
-    assert_eq!(server.ask("GET", "/v1/keys/a").status(), 404);
+    assert_eq!(server.ask("GET", "/v1/keys/a").status, 404);
 }
 
 #[test]
@@ -226,13 +227,13 @@ fn a_stream_that_is_not_read_loses_its_permit() {
     });
     let client = Http2::to(server.address);
     assert_eq!(client.ask("PUT", "/v1/keys/a", vec![0; 1 << 20]).0, 201);
-    let is_free = || (server.ask("HEAD", "/v1/keys/a").status() == 200).then_some(());
+    let is_free = || (server.ask("HEAD", "/v1/keys/a").status == 200).then_some(());
     let mut stalled = wait("the permit is free", || {
         let mut exchange = client.open("GET", "/v1/keys/a").ok()?;
         (exchange.head().ok()?.status() == 200).then_some(exchange)
     });
     let reset = std::future::poll_fn(|context| stalled.out.poll_reset(context));
-    let reset = runtime().block_on(async { tokio::time::timeout(PATIENCE, reset).await });
+    let reset = runtime().block_on(async { tokio::time::timeout(DEADLINE, reset).await });
     assert_eq!(
         reset.expect("in time").ok(),
         Some(Reason::INTERNAL_ERROR),
@@ -294,7 +295,7 @@ fn idle_and_unfinished_connections_end() {
     slow.send(&frame(HEADERS, 0, 1, &head("GET", "/livez", &[])));
     for len in [2, 10] {
         let mut half = Raw(TcpStream::connect(server.address).expect("it listens"));
-        half.0.set_read_timeout(Some(PATIENCE)).expect("open");
+        half.0.set_read_timeout(Some(DEADLINE)).expect("open");
         half.send(&PREFACE[..len]);
         half.ends();
     }

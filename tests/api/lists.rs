@@ -2,17 +2,15 @@
 //! does not reach: against a model, in bulk, and while something else happens.
 
 use crate::support::http;
+use crate::support::timing::DEADLINE;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Server;
 use mmapd::config::Config;
 use serde_json::{Value as Json, json};
-
-/// Longer than anything takes.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One request, and its answer line by line, as it comes.
 struct Stream {
@@ -26,7 +24,7 @@ impl Stream {
     /// Sends a head. A `POST` has a body in chunks.
     fn open(server: &Server, target: &str) -> Self {
         let mut stream = TcpStream::connect(server.address).expect("somebody listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("not zero");
+        stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
         let body = if target.starts_with("POST") { "Transfer-Encoding: chunked\r\n" } else { "" };
         let head = format!(
             "{target} HTTP/1.1\r\nHost: localhost\r\nAccept: application/x-ndjson\r\n{body}\r\n"
@@ -108,11 +106,7 @@ fn put(key: &str, value: &str) -> Json {
 
 /// Asks until it is so.
 fn wait(what: &str, so: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !so() {
-        assert!(start.elapsed() < PATIENCE, "no {what}");
-        std::thread::yield_now();
-    }
+    crate::support::process::wait(what, || so().then_some(()));
 }
 
 /// Numbers that look like chance and are the same each time.
@@ -360,7 +354,7 @@ fn any_number_of_keys_is_deleted_at_one_revision() {
     }
     let delete = |query: &str| {
         let reply = server.ask("DELETE", &format!("/v1/keys?{query}"));
-        (reply.status(), serde_json::from_slice::<Json>(&reply.body).expect("JSON"))
+        (reply.status, serde_json::from_slice::<Json>(&reply.body).expect("JSON"))
     };
     let (keys, last) = listed(&server, "keys_only");
     assert_eq!((keys.len() as u64, &last["count"]), (KEYS, &KEYS.into()));
@@ -369,17 +363,17 @@ fn any_number_of_keys_is_deleted_at_one_revision() {
     let before = server.json("/v1/keys?count_only")["revision"].clone();
     let mut watch = server.connect();
     watch.send(b"GET /v1/watch?prefix=k HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    assert_eq!(watch.messages(1).status(), 200);
+    assert_eq!(watch.messages(1).status, 200);
     let (status, deleted) = delete("prefix=k");
     assert_eq!((status, &deleted["deleted"]), (200, &(KEYS - 1).into()));
     assert_eq!(listed(&server, "").0, Vec::<Json>::new());
-    assert_eq!(server.ask("GET", "/v1/keys/k000001").status(), 404);
+    assert_eq!(server.ask("GET", "/v1/keys/k000001").status, 404);
     let then = server.json(&format!("/v1/keys?count_only&revision={before}"));
     assert_eq!(then["count"], KEYS - 1, "the revision before still has them");
     watch.chunks_until("]}\n\n");
     // Some are not removed yet. One that is written now is new.
     let reply = server.ask("PUT", "/v1/keys/k100000");
-    assert_eq!(reply.status(), 201);
+    assert_eq!(reply.status, 201);
     assert_eq!(server.json("/v1/keys?count_only")["count"], 1);
     assert_eq!(listed(&server, "keys_only").0.len(), 1);
 }
@@ -412,7 +406,7 @@ fn outlive(server: &Server, revision: &Json) {
     wait("end of the history", || {
         let lines: Vec<Json> = (0..100).map(|n| put(&format!("big/{n:02}"), "new")).collect();
         batch(server, &lines);
-        server.ask("GET", &past).status() == 410
+        server.ask("GET", &past).status == 410
     });
 }
 
@@ -471,7 +465,7 @@ fn a_listing_whose_revision_is_gone_says_so() {
     for query in [format!("limit=1&cursor={next}"), format!("count_only&revision={revision}")] {
         let reply = server.ask("GET", &format!("/v1/keys?{query}"));
         let problem: Json = serde_json::from_slice(&reply.body).expect("JSON");
-        assert_eq!((reply.status(), &problem["code"]), (410, &"compacted".into()), "{query}");
+        assert_eq!((reply.status, &problem["code"]), (410, &"compacted".into()), "{query}");
         assert!(problem["oldest_revision"].as_u64() > revision.as_u64());
     }
 }

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::support::process::{Client, Cluster, Node, PATIENCE};
+use crate::support::process::{Client, Cluster, Node};
+use crate::support::timing::{DEADLINE, no_pauses};
 
 const REST: &str = "/v1/auth/login";
 const GATEWAY: &str = "/v3/auth/authenticate";
@@ -20,9 +21,9 @@ fn with_users(size: u64, settings: &str) -> Cluster {
     }
     cluster.start_all();
     let change = |method, path: &str, body: serde_json::Value| {
-        let mut client = cluster.nodes[0].client().with_timeout(PATIENCE);
+        let mut client = cluster.nodes[0].client();
         let reply =
-            client.ask(method, &format!("{path}?timeout=20s"), &[], body.to_string().as_bytes());
+            client.ask(method, &format!("{path}?timeout=1m"), &[], body.to_string().as_bytes());
         assert!(reply.expect("a response").status < 300, "{path}");
     };
     for name in ["ann", "bob"] {
@@ -39,7 +40,7 @@ fn with_users(size: u64, settings: &str) -> Cluster {
 /// Sends a login without waiting for the response.
 fn begin(client: Client, target: &str, name: &str, password: &str) -> Client {
     // A login without a timeout may wait for `limits.max_timeout`, which is a minute.
-    let mut client = client.with_timeout(4 * PATIENCE);
+    let mut client = client.with_timeout(2 * DEADLINE);
     let body = json!({"name": name, "password": password}).to_string();
     client.send("POST", target, &[], body.as_bytes()).expect("a connection");
     client
@@ -53,8 +54,15 @@ fn log_in(node: &Node, target: &str, name: &str, password: &str) -> u16 {
     status(begin(node.client(), target, name, password))
 }
 
+/// In arrival order, all earlier logins would have finished.
+fn assert_overtaken(earlier: &[Client]) {
+    let waiting = earlier.iter().filter(|login| login.is_waiting()).count();
+    assert!(waiting > earlier.len() / 4, "only {waiting} of {} still wait", earlier.len());
+}
+
 #[test]
 fn a_burst_through_all_nodes_outlasts_the_request_timeout_and_succeeds() {
+    no_pauses();
     let cluster = with_users(3, "[limits]\nrequest_timeout = \"2s\"\n");
     let mut logins = Vec::new();
     for (node, count) in cluster.nodes.iter().zip([70, 5, 5]) {
@@ -75,11 +83,11 @@ fn a_burst_through_all_nodes_outlasts_the_request_timeout_and_succeeds() {
 fn retries_of_an_old_password_lock_nobody_out() {
     let cluster = with_users(1, "");
     let node = &cluster.nodes[0];
-    // In arrival order, these would take more than 50 seconds.
-    let _retries: Vec<_> = (0..100).map(|_| begin(node.client(), GATEWAY, "ann", "old")).collect();
+    let retries: Vec<_> = (0..100).map(|_| begin(node.client(), GATEWAY, "ann", "old")).collect();
     for name in ["bob", "ann", "ann", "bob"] {
-        assert_eq!(log_in(node, "/v1/auth/login?timeout=15s", name, "right"), 200, "{name}");
+        assert_eq!(log_in(node, REST, name, "right"), 200, "{name}");
     }
+    assert_overtaken(&retries);
     assert_eq!(log_in(node, "/v1/auth/login?timeout=1s", "ann", "old"), 429);
 }
 
@@ -95,21 +103,22 @@ fn guesses_are_limited_for_each_address_and_name() {
     }
     assert!(start.elapsed() >= Duration::from_secs(1), "two guesses a second");
 
-    let _guesses: Vec<_> = (3..100).map(guess).collect();
-    let target = "/v1/auth/login?timeout=15s";
-    assert_eq!(log_in(node, target, "bob", "right"), 200);
+    let guesses: Vec<_> = (3..100).map(guess).collect();
+    assert_eq!(log_in(node, REST, "bob", "right"), 200);
     let elsewhere = node.client().with_source(Ipv4Addr::new(127, 0, 0, 2));
-    assert_eq!(status(begin(elsewhere, target, "ann", "right")), 200);
+    assert_eq!(status(begin(elsewhere, REST, "ann", "right")), 200);
+    assert_overtaken(&guesses);
 }
 
 #[test]
 fn a_flood_of_names_starves_no_other_address() {
     let cluster = with_users(1, "");
     let node = &cluster.nodes[0];
-    let _flood: Vec<_> =
+    let flood: Vec<_> =
         (0..400).map(|name| begin(node.client(), REST, &name.to_string(), "guess")).collect();
     let elsewhere = node.client().with_source(Ipv4Addr::new(127, 0, 0, 2));
-    assert_eq!(status(begin(elsewhere, "/v1/auth/login?timeout=10s", "ann", "right")), 200);
+    assert_eq!(status(begin(elsewhere, REST, "ann", "right")), 200);
+    assert_overtaken(&flood);
 }
 
 #[test]
@@ -117,11 +126,11 @@ fn abandoned_logins_leave_the_queue() {
     let cluster = with_users(1, "");
     let node = &cluster.nodes[0];
     let guess = |number: u32| begin(node.client(), GATEWAY, "ann", &number.to_string());
-    // At two guesses a second, these would take 50 seconds.
+    // At two guesses a second, these would outlast the last login's timeout.
     let guesses: Vec<_> = (0..100).map(guess).collect();
     assert_eq!(log_in(node, REST, "bob", "right"), 200);
     drop(guesses);
-    assert_eq!(log_in(node, "/v1/auth/login?timeout=15s", "ann", "right"), 200);
+    assert_eq!(log_in(node, "/v1/auth/login?timeout=30s", "ann", "right"), 200);
 }
 
 /// Logins and long reads wait in the same way, and only a login can be made to take long.
@@ -130,7 +139,7 @@ fn a_client_that_closes_its_sending_side_gets_a_late_response() {
     let cluster = with_users(1, "");
     let node = &cluster.nodes[0];
     let guess = |number: u32| {
-        let client = begin(node.client(), "/v1/auth/login?timeout=20s", "ann", &number.to_string());
+        let client = begin(node.client(), REST, "ann", &number.to_string());
         client.half_close();
         client
     };

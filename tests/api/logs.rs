@@ -2,6 +2,7 @@
 //! while a node runs, settings that are read again, and nothing that is nobody's business.
 
 use crate::support::process;
+use crate::support::timing::quick_elections;
 use std::fs;
 use std::io::Write;
 
@@ -96,6 +97,7 @@ fn a_request_has_one_name_on_all_nodes() {
 
 #[test]
 fn what_fails_through_our_fault_is_told_always() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "[log]\nformat = \"json\"\n");
     let (at, _) = cluster.leader_after(0);
     for (other, node) in cluster.nodes.iter_mut().enumerate() {

@@ -63,14 +63,14 @@ fn a_long_read_ends_in_time_or_says_so_and_delays_no_probe() {
     let count = format!("/v1/keys?count_only&contains=/&consistency=stale&revision={past}");
     let late = server.ask("GET", &format!("{count}&timeout=1ms"));
     let text = String::from_utf8_lossy(&late.body).into_owned();
-    assert_eq!(late.status(), 503, "{text}");
+    assert_eq!(late.status, 503, "{text}");
     assert!(text.contains("\"code\":\"out-of-time\"") && text.contains("timeout"), "{text}");
 
     // Many counts at once do not stop the threads that answer others.
     let counts = format!("{count}&timeout=10m");
     let mut counting: Vec<TcpStream> = (0..30).map(|_| begin(&server, &counts)).collect();
-    assert_eq!(server.ask("GET", "/livez").status(), 200);
-    assert_eq!(server.ask("GET", "/v1/keys/a/00000").status(), 200);
+    assert_eq!(server.ask("GET", "/livez").status, 200);
+    assert_eq!(server.ask("GET", "/v1/keys/a/00000").status, 200);
     assert!(counting.iter().any(|count| !is_answered(count)), "all counts were faster");
     for count in &mut counting {
         let mut text = String::new();
@@ -83,7 +83,7 @@ fn a_long_read_ends_in_time_or_says_so_and_delays_no_probe() {
     loop {
         let path = format!("/v1/keys?keys_only&consistency=stale&timeout=20ms{cursor}");
         let reply = server.ask("GET", &path);
-        if reply.status() == 503 {
+        if reply.status == 503 {
             continue;
         }
         let page: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
@@ -100,7 +100,7 @@ fn a_long_read_ends_in_time_or_says_so_and_delays_no_probe() {
     let now = server.json("/v1/keys?delimiter=/");
     assert_eq!(now["prefixes"], serde_json::json!(["a/", "b/"]));
     assert_eq!(now["more"], false);
-    assert_eq!(server.ask("DELETE", "/v1/keys/b%2F19999").status(), 200);
+    assert_eq!(server.ask("DELETE", "/v1/keys/b%2F19999").status, 200);
     let past = server.json(&format!("/v1/keys?delimiter=/&revision={}", now["revision"]));
     assert_eq!(past, now);
 }

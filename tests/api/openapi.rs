@@ -130,7 +130,7 @@ fn every_operation_is_routed() {
         );
         let reply = connection.reply(method == "HEAD").expect("an answer");
         let body = String::from_utf8_lossy(&reply.body);
-        assert_ne!(reply.status(), 405, "{method} {path}");
+        assert_ne!(reply.status, 405, "{method} {path}");
         assert!(!body.contains("there is no route"), "{method} {path}: {body}");
     }
     assert_eq!(server.json("/openapi.json"), description());
@@ -220,7 +220,7 @@ fn operations_succeed_as_they_are_filled_in() {
         let is_refused = refused.iter().any(|(verb, of, _)| (*verb, *of) == (&*method, &*path));
         let wanted = if is_refused { 400..500 } else { 200..400 };
         let said = String::from_utf8_lossy(&reply.body);
-        assert!(wanted.contains(&reply.status()), "{verb} {target}: {} {said}", reply.status());
+        assert!(wanted.contains(&reply.status), "{verb} {target}: {} {said}", reply.status);
     }
 }
 

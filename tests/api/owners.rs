@@ -34,7 +34,7 @@ fn server() -> Server {
 fn a_lease_exists_only_for_its_owner_and_for_operators() {
     let server = server();
     let status = |token: &str, method: &str, target: &str, body: &str| {
-        ask(&server, &format!("{token}-token"), method, target, body).status()
+        ask(&server, &format!("{token}-token"), method, target, body).status
     };
     assert_eq!(status("red", "POST", "/v1/leases", r#"{"ttl":"1h","id":7}"#), 201);
     let uses = [
@@ -97,11 +97,11 @@ fn a_lease_of_an_operator_has_an_owner() {
             let lease = format!("/v1/leases/{}", id.to_string().trim_matches('"'));
             for caller in ["admin", "deploy", "red", "blue", "plain"] {
                 let want = if users.contains(&caller) { 200 } else { 404 };
-                let renewed = send(caller, "POST", &format!("{lease}/keepalive"), "").status();
-                let read = send(caller, "GET", &lease, "").status();
+                let renewed = send(caller, "POST", &format!("{lease}/keepalive"), "").status;
+                let read = send(caller, "GET", &lease, "").status;
                 assert_eq!([renewed, read], [want; 2], "{caller}, after {target} by {creator}");
             }
-            let revoked = send("blue", "DELETE", &lease, "").status();
+            let revoked = send("blue", "DELETE", &lease, "").status;
             assert_eq!(revoked == 200, users.contains(&"blue"), "{target} by {creator}");
         }
     }
@@ -116,7 +116,7 @@ fn a_neighbour_cannot_use_up_an_idempotency_key() {
         let rest = format!("Content-Length: {}\r\n\r\n{value}", value.len());
         connection.send(format!("{head}Authorization: Bearer {token}-token\r\n{rest}").as_bytes());
         let reply = connection.reply(false).expect("an answer");
-        (reply.status(), reply.header("idempotency-replayed").is_some())
+        (reply.status, reply.header("idempotency-replayed").is_some())
     };
     assert_eq!(write("blue", "theirs"), (201, false));
     assert_eq!(write("red", "ours"), (200, false), "it is another team's key");

@@ -13,7 +13,7 @@ fn post(server: &Server, path: &str, body: &str) -> (u16, Value) {
     connection.send(format!("{head}\r\n{body}").as_bytes());
     let reply = connection.reply(false).expect("a response");
     let line = reply.body.split(|&byte| byte == b'\n').next().expect("a line");
-    (reply.status(), serde_json::from_slice(line).expect("JSON"))
+    (reply.status, serde_json::from_slice(line).expect("JSON"))
 }
 
 fn batch_line(server: &Server, line: &str) -> Value {
@@ -74,8 +74,8 @@ fn unbounded_range_delete_needs_all() {
     let delete = |query: &str| {
         let puts = keys.map(|key| json!({"put": {"key": key, "value": ""}}).to_string());
         batch_line(&server, &puts.join("\n"));
-        let status = server.ask("DELETE", &format!("/v1/keys?{query}")).status();
-        let exists = |key: &&str| server.ask("GET", &format!("/v1/keys/{key}")).status() == 200;
+        let status = server.ask("DELETE", &format!("/v1/keys?{query}")).status;
+        let exists = |key: &&str| server.ask("GET", &format!("/v1/keys/{key}")).status == 200;
         (status, Vec::from_iter(keys.into_iter().filter(exists)).join(" "))
     };
     for (query, remaining) in [

@@ -1,6 +1,7 @@
 //! Long values in streams: they arrive whole, and clients that do not read cost little memory.
 
 use crate::support::process;
+use crate::support::timing::DEADLINE;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
@@ -14,7 +15,7 @@ fn text(letters: usize) -> String {
 
 fn begin(node: &Node, target: &str, accept: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(node.addr).expect("it listens");
-    stream.set_read_timeout(Some(process::PATIENCE)).expect("not zero");
+    stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
     let head = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n\r\n");
     stream.write_all(head.as_bytes()).expect("it reads");
     BufReader::new(stream)
@@ -110,7 +111,7 @@ fn long_values_arrive_whole_in_lines_and_in_watches() {
 fn clients_that_do_not_read_cost_less_than_one_long_value_each() {
     const READERS: u64 = 30;
     const VALUE: u64 = 8 << 20;
-    let cluster = Cluster::start(1, "[watch]\npatience = \"5m\"\n[http]\nwrite_timeout = \"5m\"\n");
+    let cluster = Cluster::start(1, "");
     let node = &cluster.nodes[0];
     let value = vec![b'x'; usize::try_from(VALUE).expect("small")];
     for key in ["a", "b", "c"] {

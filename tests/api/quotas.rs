@@ -44,7 +44,7 @@ impl Teams {
     pub(crate) fn expect(&self, status: u16, token: &str, request: &str, body: &str) -> Value {
         let (method, target) = request.split_once(' ').expect("a method and a target");
         let reply = ask(&self.0, token, method, target, body);
-        assert_eq!(reply.status(), status, "{request}: {}", reply.body.escape_ascii());
+        assert_eq!(reply.status, status, "{request}: {}", reply.body.escape_ascii());
         serde_json::from_slice(&reply.body).unwrap_or_default()
     }
 
@@ -120,7 +120,7 @@ fn a_rate_quota_spares_renewals_releases_deletions_and_other_owners() {
     teams.expect(201, "red", "PUT /v1/keys/red/a", &"x".repeat(1000));
     let reply = ask(&teams.0, "red", "PUT", "/v1/keys/red/a", "x");
     let seconds: u64 = reply.header("retry-after").expect("a delay").parse().expect("seconds");
-    assert!(reply.status() == 429 && (900..=1005).contains(&seconds), "{seconds}");
+    assert!(reply.status == 429 && (900..=1005).contains(&seconds), "{seconds}");
     assert!(teams.grpc_put_error("red/a").starts_with("8 mmapd: quota of owner \"red\""));
     let batch = format!("{}\n{}\n", put("red/b"), json!({"delete": {"key": "red/old"}}));
     let lines = teams.text("red", "POST", "/v1/batch", &batch);
@@ -132,7 +132,7 @@ fn a_rate_quota_spares_renewals_releases_deletions_and_other_owners() {
     // The first call of a connection is never batched.
     drop(range());
     assert!(wait("a rejected gRPC read", || range().err()).starts_with("8 mmapd: quota"));
-    let is_limited = || ask(&teams.0, "red", "GET", "/v1/keys/red/a", "").status() == 429;
+    let is_limited = || ask(&teams.0, "red", "GET", "/v1/keys/red/a", "").status == 429;
     for (request, body) in [
         ("POST /v1/leases/7/keepalive", ""),
         ("POST /v1/leases/keepalive", r#"{"ids":[7]}"#),
@@ -176,7 +176,7 @@ fn a_rate_quota_counts_transactions_that_do_more_than_delete() {
         json!({"then": [delete], "else": [{"get": {"key": "red/a"}}]}),
         json!({"if": exists("red/b"), "then": [delete]}),
     ] {
-        let status = || ask(&teams.0, "red", "POST", "/v1/txn", &txn.to_string()).status();
+        let status = || ask(&teams.0, "red", "POST", "/v1/txn", &txn.to_string()).status;
         wait("a rejected transaction", || (status() == 429).then_some(()));
         teams.expect(200, "red", "POST /v1/txn", &release);
     }

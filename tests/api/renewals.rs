@@ -28,7 +28,7 @@ fn start() -> Teams {
 fn exhaust_rate_quota(teams: &Teams) {
     teams.expect(200, "admin", "PUT /v1/quotas/rates?owner=app", r#"{"requests":1}"#);
     wait("the quota applies", || {
-        (super::auth::ask(&teams.0, "app", "GET", "/v1/leases", "").status() == 429).then_some(())
+        (super::auth::ask(&teams.0, "app", "GET", "/v1/leases", "").status == 429).then_some(())
     });
 }
 

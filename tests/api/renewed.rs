@@ -8,10 +8,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::process::{Cluster, Node, wait, wait_at_most};
+use crate::support::timing::DEADLINE;
 use crate::tls::{Authority, ask, runtime, secure, trusting, write};
 
-/// The node looks once a minute.
-const A_LOOK: Duration = Duration::from_secs(100);
+const RELOAD_INTERVAL: Duration = Duration::from_mins(1);
 
 /// 2030-01-01 and 2040-01-01, in seconds since 1970.
 const ENDS: [(i32, &str); 2] = [(2030, "1893456000"), (2040, "2208988800")];
@@ -50,7 +50,9 @@ fn a_renewed_certificate_is_taken_over_without_a_signal() {
     let before = shown();
     symlink("2040", dir.join("next")).expect("a link");
     fs::rename(dir.join("next"), dir.join("data")).expect("exchanged");
-    wait_at_most(A_LOOK, "the new one is taken over", || shows_end(node, second));
+    wait_at_most(RELOAD_INTERVAL + DEADLINE, "the new one is taken over", || {
+        shows_end(node, second)
+    });
     assert!(shown() != before, "clients see the new one");
 }
 

@@ -51,32 +51,31 @@ fn begin_long(server: &Server, text: &str) -> TcpStream {
 }
 
 /// Opens everything that lasts, takes the rights away, and looks how each ends.
-fn all_end(before: impl FnOnce() -> SharedAuthStore, take_away: impl FnOnce(&SharedAuthStore)) {
+fn all_end(new_access: impl FnOnce() -> SharedAuthStore) {
     let known = access("");
     let server = Server::with_access(Config::default(), known.clone());
     let value = "x".repeat(VALUE);
     for number in 0..VALUES {
         let target = format!("/v1/keys/long/{number}");
-        assert_eq!(ask(&server, "owner-token", "PUT", &target, &value).status(), 201);
+        assert_eq!(ask(&server, "owner-token", "PUT", &target, &value).status, 201);
     }
     let lock = r#"{"ttl":"1h","wait":"50s"}"#;
-    assert_eq!(ask(&server, "owner-token", "POST", "/v1/locks/a", lock).status(), 200);
+    assert_eq!(ask(&server, "owner-token", "POST", "/v1/locks/a", lock).status, 200);
     let tag = ask(&server, "owner-token", "HEAD", "/v1/keys/long/0", "");
     let tag = tag.header("etag").expect("a tag").to_owned();
-    known.replace_with(&before());
 
     let poll = format!("If-None-Match: {tag}\r\nPrefer: wait=50\r\n");
     let poll = begin(&server, &head("GET", "/v1/keys/long/0", &poll));
     let put = begin(&server, &head("PUT", "/v1/keys/late", "Content-Length: 2\r\n"));
     let mut watch = begin(&server, &head("GET", "/v1/watch", ""));
-    assert_eq!(watch.messages(1).status(), 200);
+    assert_eq!(watch.messages(1).status, 200);
     let mut batch = begin(&server, &head("POST", "/v1/batch", "Transfer-Encoding: chunked\r\n"));
     let line = |key: &str| {
         let line = format!("{{\"put\":{{\"key\":\"{key}\",\"value\":\"1\"}}}}\n");
         format!("{:x}\r\n{line}\r\n", line.len())
     };
     batch.send(line("early").as_bytes());
-    assert_eq!(batch.messages(0).status(), 200);
+    assert_eq!(batch.messages(0).status, 200);
     batch.chunks_until("\"status\":201");
     let lines = "Accept: application/x-ndjson\r\nConnection: close\r\n";
     let list = begin_long(&server, &head("GET", "/v1/keys?prefix=long/", lines));
@@ -89,18 +88,18 @@ fn all_end(before: impl FnOnce() -> SharedAuthStore, take_away: impl FnOnce(&Sha
         (info["queue"] != serde_json::json!([]) && info["queue"] != 0).then_some(())
     });
 
-    take_away(&known);
+    known.replace_with(&new_access());
     let rest = watch.rest_of_chunks();
     assert!(rest.contains("event: denied"), "{rest}");
     for (what, mut waiting) in [("a long poll", poll), ("a wait for a lock", queued)] {
-        assert_eq!(waiting.reply(false).expect("an answer").status(), 401, "{what}");
+        assert_eq!(waiting.reply(false).expect("an answer").status, 401, "{what}");
     }
     let rest = batch.rest_of_chunks();
     assert!(rest.contains("\"status\":401") && rest.contains("\"end\":true"), "{rest}");
     batch.send(line("late").as_bytes());
     let mut put = put;
     put.send(b"12");
-    assert_eq!(put.reply(false).expect("an answer").status(), 401, "a body that came later");
+    assert_eq!(put.reply(false).expect("an answer").status, 401, "a body that came later");
     for (what, mut stream) in [("a listing", list), ("a backup", backup)] {
         let mut rest = Vec::new();
         // It may end with a reset.
@@ -109,8 +108,8 @@ fn all_end(before: impl FnOnce() -> SharedAuthStore, take_away: impl FnOnce(&Sha
         let end = String::from_utf8_lossy(&rest[rest.len().saturating_sub(100)..]).into_owned();
         assert!(!end.contains("\"end\":true"), "{what}: {end}");
     }
-    assert_eq!(ask(&server, "owner-token", "GET", "/v1/keys/early", "").status(), 200);
-    assert_eq!(ask(&server, "owner-token", "GET", "/v1/keys/late", "").status(), 404);
+    assert_eq!(ask(&server, "owner-token", "GET", "/v1/keys/early", "").status, 200);
+    assert_eq!(ask(&server, "owner-token", "GET", "/v1/keys/late", "").status, 404);
     let reply = ask(&server, "owner-token", "GET", "/v1/locks/a", "");
     let info: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
     assert!(info["queue"] == serde_json::json!([]) || info["queue"] == 0, "{info}");
@@ -118,12 +117,11 @@ fn all_end(before: impl FnOnce() -> SharedAuthStore, take_away: impl FnOnce(&Sha
 
 #[test]
 fn a_token_that_is_removed_ends_all_that_it_began() {
-    all_end(|| access(""), |known| known.replace_with(&access("gone")));
+    all_end(|| access("gone"));
 }
 
 #[test]
 fn a_token_that_expires_ends_all_that_it_began() {
-    // Long enough to begin all requests.
-    let end = || date(mmapd::node::wall_ms() + 6000);
-    all_end(|| access(&format!("expires = {}", end())), |_| {});
+    let end = || date(mmapd::node::wall_ms() + 2000);
+    all_end(|| access(&format!("expires = {}", end())));
 }

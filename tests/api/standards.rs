@@ -21,7 +21,7 @@ fn problem(reply: &Reply) -> serde_json::Value {
 #[test]
 fn what_is_a_part_or_compressed_replaces_no_value() {
     let server = Server::start(Config::default());
-    assert_eq!(ask(&server, "PUT /v1/keys/a HTTP/1.1", "whole value").status(), 201);
+    assert_eq!(ask(&server, "PUT /v1/keys/a HTTP/1.1", "whole value").status, 201);
     for (method, path) in [
         ("PUT", "/v1/keys/a"),
         ("PATCH", "/v1/keys/a"),
@@ -35,10 +35,10 @@ fn what_is_a_part_or_compressed_replaces_no_value() {
         let start = format!("{method} {path} HTTP/1.1\r\n");
         // As `curl -C 6 -T file` sends it.
         let part = ask(&server, &format!("{start}Content-Range: bytes 6-10/11"), "value");
-        assert_eq!(part.status(), 400, "{method} {path}");
+        assert_eq!(part.status, 400, "{method} {path}");
         assert!(problem(&part)["detail"].as_str().is_some_and(|it| it.contains("partial")));
         let packed = ask(&server, &format!("{start}Content-Encoding: gzip"), "\u{1f}");
-        assert_eq!(packed.status(), 415, "{method} {path}");
+        assert_eq!(packed.status, 415, "{method} {path}");
         assert_eq!(packed.header("accept-encoding"), Some("identity"));
     }
     assert_eq!(server.ask("GET", "/v1/keys/a").body, b"whole value");
@@ -53,7 +53,7 @@ fn a_refusal_before_the_body_ends_the_connection_and_says_so() {
         let head = format!("PUT {target} HTTP/1.1\r\nHost: localhost\r\n");
         connection.send(format!("{head}{body}").as_bytes());
         let reply = connection.reply(false).expect("an answer");
-        (connection, reply.status(), reply.header("connection") == Some("close"))
+        (connection, reply.status, reply.header("connection") == Some("close"))
     };
     let (_, status, closes) = refused("/v1/keys/a?typo=1", "Content-Length: 1\r\n\r\n");
     assert_eq!((status, closes), (400, true), "the body is still to come");
@@ -69,7 +69,7 @@ fn a_refusal_before_the_body_ends_the_connection_and_says_so() {
         let (mut connection, status, closes) = refused(target, body);
         assert_eq!((status, closes), (want, false), "{target} {body}");
         connection.send(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n");
-        assert_eq!(connection.reply(false).expect("the same connection").status(), 200);
+        assert_eq!(connection.reply(false).expect("the same connection").status, 200);
     }
 }
 
@@ -90,9 +90,9 @@ fn a_head_that_is_too_large_gets_a_problem() {
         let mut connection = Connection::to(server.address);
         // The request before it is answered as usual.
         connection.send(format!("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n{head}").as_bytes());
-        assert_eq!(connection.reply(false).expect("an answer").status(), 200);
+        assert_eq!(connection.reply(false).expect("an answer").status, 200);
         let reply = connection.reply(false).expect("an answer");
-        assert_eq!(reply.status(), 431, "{}", &head[..60]);
+        assert_eq!(reply.status, 431, "{}", &head[..60]);
         assert_eq!(problem(&reply)["code"], "too-large");
         assert_eq!(reply.header("connection"), Some("close"));
     }
@@ -102,7 +102,7 @@ fn a_head_that_is_too_large_gets_a_problem() {
 fn the_client_gets_the_form_that_it_likes_best_and_keeps_none() {
     let server = Server::start(Config::default());
     assert_eq!(
-        ask(&server, "PUT /v1/keys/a HTTP/1.1\r\nContent-Type: text/plain", "x").status(),
+        ask(&server, "PUT /v1/keys/a HTTP/1.1\r\nContent-Type: text/plain", "x").status,
         201
     );
     let browser = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
@@ -119,9 +119,9 @@ fn the_client_gets_the_form_that_it_likes_best_and_keeps_none() {
         assert_eq!(reply.header("cache-control"), Some("no-store"));
     }
     let missing = ask(&server, "GET /v1/keys/b HTTP/1.1\r\nIf-Match: \"7\"", "");
-    assert_eq!(missing.status(), 404);
+    assert_eq!(missing.status, 404);
     let changed = ask(&server, "GET /v1/keys/a HTTP/1.1\r\nIf-Match: \"7\"", "");
-    assert_eq!(changed.status(), 412);
+    assert_eq!(changed.status, 412);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_node_without_tokens_ignores_credentials() {
     let server = Server::start(Config::default());
     for credentials in ["Bearer some-token", "Basic dXNlcjpwYXNz", "Negotiate"] {
         let head = format!("PUT /v1/keys/a HTTP/1.1\r\nAuthorization: {credentials}");
-        assert!(ask(&server, &head, "x").status() < 300, "{credentials}");
+        assert!(ask(&server, &head, "x").status < 300, "{credentials}");
     }
 }
 
@@ -148,7 +148,7 @@ fn a_listing_of_an_old_state_is_named_by_its_revision() {
     for target in [&next, &format!("/v1/keys?revision={first}")] {
         let reply = server.ask("GET", target);
         assert_eq!(
-            (reply.status(), reply.header("mmapd-revision")),
+            (reply.status, reply.header("mmapd-revision")),
             (200, Some(&*first)),
             "{target}"
         );
@@ -166,11 +166,11 @@ fn conditions_are_refused_where_nothing_heeds_them() {
         ("POST /v1/locks/a", r#"{"ttl":"5s"}"#),
     ] {
         let reply = ask(&server, &format!("{request} HTTP/1.1\r\nIf-None-Match: *"), body);
-        assert_eq!(reply.status(), 422, "{request}");
+        assert_eq!(reply.status, 422, "{request}");
     }
     let fenced = ask(&server, "POST /set/a HTTP/1.1\r\nMmapd-Fence: jobs;5", "value=1");
-    assert_eq!(fenced.status(), 412);
-    assert_eq!(server.ask("GET", "/v1/keys/a").status(), 404);
+    assert_eq!(fenced.status, 412);
+    assert_eq!(server.ask("GET", "/v1/keys/a").status, 404);
 }
 
 #[test]
@@ -190,10 +190,10 @@ fn durations_and_words_are_taken_as_programs_write_them() {
         let kind = if request.starts_with("PATCH") { "merge-patch+json" } else { "json" };
         let head = format!("{request} HTTP/1.1\r\nContent-Type: application/{kind}");
         let reply = ask(&server, &head, body);
-        assert!(reply.status() < 300, "{request}: {}", String::from_utf8_lossy(&reply.body));
+        assert!(reply.status < 300, "{request}: {}", String::from_utf8_lossy(&reply.body));
     }
     for target in ["/v1/keys?keys_only=True", "/v1/keys/a?consistency=Stale"] {
-        assert_eq!(server.ask("GET", target).status(), 200, "{target}");
+        assert_eq!(server.ask("GET", target).status, 200, "{target}");
     }
     let joined = r#"{"put":{"key":"a","value":"1"}}{"put":{"key":"b","value":"1"}}"#;
     let reply = ask(&server, "POST /v1/batch HTTP/1.1", joined);

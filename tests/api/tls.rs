@@ -1,6 +1,7 @@
 //! TLS: between clients and nodes, and between nodes, from outside.
 
 use crate::support::process;
+use crate::support::timing::{DEADLINE, no_pauses};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -278,14 +279,14 @@ fn only_certificates_with_the_names_of_nodes_are_nodes() {
 }
 
 #[test]
-fn who_does_not_shake_hands_is_not_waited_for() {
+fn stalled_tls_handshake_times_out() {
     let (_, cluster, runtime, client) = serving();
     // Nothing, and the beginning of a handshake that says it is longer.
     for begun in [b"".as_slice(), b"\x16\x03\x01\x02\x00\x01"] {
-        let mut stream = std::net::TcpStream::connect(cluster.nodes[0].addr).expect("it listens");
-        stream.set_read_timeout(Some(process::PATIENCE)).expect("not zero");
-        stream.write_all(begun).expect("it listens");
         let start = Instant::now();
+        let mut stream = std::net::TcpStream::connect(cluster.nodes[0].addr).expect("it listens");
+        stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
+        stream.write_all(begun).expect("it listens");
         let end = stream.read(&mut [0; 64]);
         let closed = matches!(&end, Ok(0))
             || matches!(&end, Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset);
@@ -378,7 +379,7 @@ fn one_port_speaks_http_and_https_while_a_cluster_moves() {
     let vote = node.client().ask("POST", "/v1/raft/vote", &[], &[0; 4]).expect("an answer");
     assert_eq!(vote.status, 400, "it is heard, and is no message");
 
-    silent.set_read_timeout(Some(process::PATIENCE)).expect("not zero");
+    silent.set_read_timeout(Some(DEADLINE)).expect("not zero");
     let end = silent.read(&mut [0; 64]);
     assert!(matches!(end, Ok(0)), "{end:?}");
     assert!(begun.elapsed() > Duration::from_secs(4), "closed after {:?}", begun.elapsed());
@@ -581,6 +582,7 @@ async fn begin(
 
 #[test]
 fn who_takes_nothing_of_an_answer_loses_the_connection() {
+    no_pauses();
     let authority = Authority::new("ours");
     let mut cluster = Cluster::new(1, "[limits]\nin_flight = 1\n[http]\nwrite_timeout = \"1s\"\n");
     secure(&cluster.nodes[0], &authority);
@@ -606,6 +608,7 @@ fn who_takes_nothing_of_an_answer_loses_the_connection() {
 
 #[test]
 fn who_waits_for_a_lock_and_leaves_gives_up_the_place() {
+    no_pauses();
     let (authority, cluster, runtime, client) = serving();
     let addr = cluster.nodes[0].addr;
     let take = |wait: &str| {

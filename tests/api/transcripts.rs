@@ -13,6 +13,8 @@ mod over_time;
 mod transcript;
 
 use crate::support::http;
+use crate::support::process::poll_steadily;
+use crate::support::timing::{if_within, repeat_if_too_slow};
 use std::path::{Path, PathBuf};
 
 use follower::Follower;
@@ -99,7 +101,7 @@ fn a_follower_sends_to_the_leader_who_asks_for_it() {
         connection
             .send(format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
         let reply = connection.reply(method == "HEAD").expect("an answer");
-        assert_eq!(reply.status(), 307, "{method} {target}");
+        assert_eq!(reply.status, 307, "{method} {target}");
         let leader = format!("{}{target}", follower.leader_url());
         assert_eq!(reply.header("location"), Some(&leader[..]), "{method} {target}");
     }
@@ -207,7 +209,7 @@ fn requests_are_counted_by_method_and_under_a_route_that_is_there() {
         ("DELETE", "/metrics", "unmatched", "DELETE", 405),
     ] {
         let before = counted(&server, route, label, status);
-        assert_eq!(server.ask(method, path).status(), status, "{method} {path}");
+        assert_eq!(server.ask(method, path).status, status, "{method} {path}");
         assert!(counted(&server, route, label, status) > before, "{method} {path}");
     }
     let text = String::from_utf8(server.ask("GET", "/metrics").body).expect("text");
@@ -228,7 +230,7 @@ fn garbage_to_the_raft_routes_changes_no_term() {
                 body.len()
             );
             connection.send(&[head.as_bytes(), body].concat());
-            let status = connection.reply(false).expect("an answer").status();
+            let status = connection.reply(false).expect("an answer").status;
             let refused = matches!(status, 400 | 421);
             let empty_stream = route == "append" && body.is_empty() && status == 204;
             assert!(refused || empty_stream, "{route} with {} bytes: {status}", body.len());
@@ -244,7 +246,7 @@ fn garbage_to_the_raft_routes_changes_no_term() {
 fn the_pages_of_docs_load_only_their_own_files() {
     let server = Server::start(Config::default());
     let page = server.ask("GET", "/docs/");
-    assert_eq!(page.status(), 200);
+    assert_eq!(page.status, 200);
     assert_eq!(page.header("cache-control"), Some("no-cache"));
     let policy = page.header("content-security-policy").expect("a policy");
     assert!(policy.contains("default-src 'self'") && !policy.contains("http"));
@@ -253,9 +255,9 @@ fn the_pages_of_docs_load_only_their_own_files() {
     assert!(text.contains("swagger-initializer.js") && !text.contains("<script>"), "{text}");
     for part in text.split("src=\"").skip(1).chain(text.split("href=\"").skip(1)) {
         let file = part.split('"').next().unwrap_or_default().trim_start_matches("./");
-        assert_eq!(server.ask("GET", &format!("/docs/{file}")).status(), 200, "{file}");
+        assert_eq!(server.ask("GET", &format!("/docs/{file}")).status, 200, "{file}");
     }
-    assert_eq!(server.ask("GET", "/docs").status(), 303);
+    assert_eq!(server.ask("GET", "/docs").status, 303);
 }
 
 #[test]
@@ -268,7 +270,7 @@ fn the_dashboard_loads_only_its_own_files() {
             continue;
         }
         let reply = server.ask("GET", &path);
-        assert_eq!(reply.status(), 200, "{path}");
+        assert_eq!(reply.status, 200, "{path}");
         let (_, extension) = path.rsplit_once('.').unwrap_or(("", "html"));
         let kind = match extension {
             "html" => "text/html; charset=utf-8",
@@ -293,7 +295,7 @@ fn the_dashboard_loads_only_its_own_files() {
         let again = format!("GET {path} HTTP/1.1\r\nHost: x\r\nIf-None-Match: {tag}\r\n\r\n");
         connection.send(again.as_bytes());
         let known = connection.reply(false).expect("an answer");
-        assert_eq!((known.status(), known.header("etag")), (304, Some(tag.as_str())), "{path}");
+        assert_eq!((known.status, known.header("etag")), (304, Some(tag.as_str())), "{path}");
         for (codings, is_packed) in
             [("br, GZIP;q=0.5", reply.body.len() > 1024), ("gzip;q=0", false)]
         {
@@ -340,19 +342,18 @@ fn a_full_database_still_reads_and_deletes() {
         connection.reply(false).expect("an answer")
     };
     let value = "x".repeat(30_000);
-    assert_eq!(put(&value).status(), 201);
-    let refused =
-        (0..100_000).find_map(|_| Some(put(&value)).filter(|reply| reply.status() != 200));
+    assert_eq!(put(&value).status, 201);
+    let refused = (0..100_000).find_map(|_| Some(put(&value)).filter(|reply| reply.status != 200));
     let refused = refused.expect("a full database refuses writes");
-    assert_eq!(refused.status(), 507);
+    assert_eq!(refused.status, 507);
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).expect("JSON");
     assert_eq!(problem["code"], "quota-exceeded");
     assert!(problem["actual"].as_u64() >= problem["limit"].as_u64());
     assert_eq!(server.json("/v1/status")["alarms"], serde_json::json!(["quota"]));
     assert_eq!(server.ask("GET", "/v1/keys/a").body, value.as_bytes());
-    assert_eq!(server.ask("DELETE", "/v1/keys/a").status(), 200);
-    assert_eq!(server.ask("GET", "/v1/keys/a").status(), 404);
-    assert_eq!(server.ask("GET", "/readyz").status(), 200);
+    assert_eq!(server.ask("DELETE", "/v1/keys/a").status, 200);
+    assert_eq!(server.ask("GET", "/v1/keys/a").status, 404);
+    assert_eq!(server.ask("GET", "/readyz").status, 200);
 }
 
 /// An old value of just over 1 KiB leaves most of its page empty.
@@ -386,7 +387,7 @@ fn a_compaction_gives_space_back_while_writes_go_on() {
     let full = 60 << 20;
     wait("a checkpoint that makes the file grow", || size(&server) >= Some(full));
     for n in 0..118 {
-        assert_eq!(server.ask("DELETE", &format!("/v1/keys/big/{n}")).status(), 200);
+        assert_eq!(server.ask("DELETE", &format!("/v1/keys/big/{n}")).status, 200);
     }
     let live = || server.json("/v1/status")["db_live_bytes"].as_u64();
     wait("the history lets go of what was deleted", || live() <= Some(16 << 20));
@@ -411,13 +412,13 @@ fn a_compaction_gives_space_back_while_writes_go_on() {
     });
     for reply in &replies {
         let text = String::from_utf8_lossy(&reply.body);
-        match reply.status() {
+        match reply.status {
             200 => {}
             409 => assert!(text.contains("\"code\":\"conflict\""), "{text}"),
             other => panic!("{other}: {text}"),
         }
     }
-    let first = replies.iter().find(|reply| reply.status() == 200).expect("one was first");
+    let first = replies.iter().find(|reply| reply.status == 200).expect("one was first");
     let body: serde_json::Value = serde_json::from_slice(&first.body).expect("JSON");
     let number = |name: &str| body[name].as_u64().expect("a number");
     assert!(number("before_bytes") >= full && number("after_bytes") <= 32 << 20, "{body}");
@@ -430,7 +431,7 @@ fn a_compaction_gives_space_back_while_writes_go_on() {
     }
     for n in 0..120 {
         let reply = server.ask("GET", &format!("/v1/keys/big/{n}"));
-        let found = (reply.status(), reply.body.len());
+        let found = (reply.status, reply.body.len());
         assert_eq!(found.0, if n < 118 { 404 } else { 200 });
         assert!(n < 118 || found.1 == value.len());
     }
@@ -446,16 +447,12 @@ fn put(connection: &mut Connection, key: &str, value: &[u8]) -> u16 {
     );
     connection.send(head.as_bytes());
     connection.send(value);
-    connection.reply(false).expect("an answer").status()
+    connection.reply(false).expect("an answer").status
 }
 
 /// Asks until it is so.
 fn wait(what: &str, so: impl Fn() -> bool) {
-    let start = std::time::Instant::now();
-    while !so() {
-        assert!(start.elapsed() < std::time::Duration::from_secs(60), "no {what}");
-        std::thread::yield_now();
-    }
+    crate::support::process::wait(what, || so().then_some(()));
 }
 
 /// Sends a request for the lock `jobs`; the answer comes when it comes.
@@ -470,7 +467,7 @@ fn ask_for_lock(server: &Server, wish: &str) -> Connection {
 /// The answer to it: status and body.
 fn lock_answer(mut connection: Connection) -> (u16, serde_json::Value) {
     let reply = connection.reply(false).expect("an answer");
-    (reply.status(), serde_json::from_slice(&reply.body).expect("JSON"))
+    (reply.status, serde_json::from_slice(&reply.body).expect("JSON"))
 }
 
 /// Who waits for the lock `jobs`, in their order.
@@ -483,7 +480,7 @@ fn queue(server: &Server) -> Vec<String> {
 }
 
 fn release(server: &Server, token: &serde_json::Value) {
-    assert_eq!(server.ask("DELETE", &format!("/v1/locks/jobs?token={token}")).status(), 200);
+    assert_eq!(server.ask("DELETE", &format!("/v1/locks/jobs?token={token}")).status, 200);
 }
 
 #[test]
@@ -508,7 +505,7 @@ fn a_lock_goes_from_hand_to_hand_in_the_order_of_the_queue() {
         token = held["token"].clone();
     }
     release(&server, &token);
-    assert_eq!(server.ask("GET", "/v1/locks/jobs").status(), 404, "free");
+    assert_eq!(server.ask("GET", "/v1/locks/jobs").status, 404, "free");
 }
 
 #[test]
@@ -545,13 +542,13 @@ fn a_place_in_the_queue_ends_with_its_lease() {
     let body = r#"{"ttl":"60s","id":77}"#;
     let head = format!("POST /v1/leases HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n", body.len());
     connection.send(format!("{head}\r\n{body}").as_bytes());
-    assert_eq!(connection.reply(false).expect("an answer").status(), 201);
+    assert_eq!(connection.reply(false).expect("an answer").status, 201);
     let waiting = ask_for_lock(&server, r#"{"lease":77,"owner":"w","wait":"60s"}"#);
     wait("w in the queue", || queue(&server) == ["w"]);
     // Under the same lease nobody else is asked for, and the place stays.
     let (status, _) = lock_answer(ask_for_lock(&server, r#"{"lease":77}"#));
     assert_eq!((status, queue(&server)), (409, vec!["w".to_owned()]));
-    assert_eq!(server.ask("DELETE", "/v1/leases/77").status(), 200);
+    assert_eq!(server.ask("DELETE", "/v1/leases/77").status, 200);
     let (status, problem) = lock_answer(waiting);
     assert_eq!(status, 409);
     let detail = problem["detail"].as_str().expect("a text");
@@ -564,21 +561,28 @@ fn a_place_in_the_queue_ends_with_its_lease() {
 /// shorter than the wait: others that are as long and that nobody keeps alive end meanwhile.
 #[test]
 fn waiting_keeps_the_lease_of_the_place_alive() {
-    let mut config = Config::default();
-    config.raft.tick = std::time::Duration::from_millis(10);
-    let server = Server::start(config);
-    let (_, first) = lock_answer(ask_for_lock(&server, r#"{"ttl":"60s"}"#));
-    let waiting = ask_for_lock(&server, r#"{"ttl":"2s","owner":"w","wait":"60s"}"#);
-    wait("w in the queue", || queue(&server) == ["w"]);
-    for _ in 0..2 {
-        let mut connection = server.connect();
-        let body = r#"{"ttl":"2s","id":77}"#;
-        let head = "POST /v1/leases HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\n\r\n";
-        connection.send(format!("{head}{body}").as_bytes());
-        assert_eq!(connection.reply(false).expect("an answer").status(), 201);
-        wait("an end of the other lease", || server.ask("GET", "/v1/leases/77").status() == 404);
-    }
-    assert_eq!(queue(&server), ["w"]);
-    release(&server, &first["token"]);
-    assert_eq!(lock_answer(waiting).0, 200);
+    repeat_if_too_slow(std::time::Duration::from_secs(2), |ttl| {
+        let server = Server::start(Config::default());
+        let (_, first) = lock_answer(ask_for_lock(&server, r#"{"ttl":"1h"}"#));
+        let waiting = if_within(ttl / 3, || {
+            let wish = format!(r#"{{"ttl":{},"owner":"w","wait":"60s"}}"#, ttl.as_secs());
+            let waiting = ask_for_lock(&server, &wish);
+            wait("w in the queue", || queue(&server) == ["w"]);
+            waiting
+        })?;
+        // While these writes are quick, so are the node's renewals.
+        let write = || assert!(put(&mut server.connect(), "probe", b"") < 300);
+        for _ in 0..2 {
+            let ttl_ms = ttl.as_secs() * 1000;
+            if_within(ttl / 3, || server.propose(state::Command::Grant { id: 77_000, ttl_ms }))?;
+            poll_steadily(ttl, ttl / 3, write)?;
+            let has_expired = || server.ask("GET", "/v1/leases/77000").status == 404;
+            if_within(ttl / 3, || wait("the other lease expires", has_expired))?;
+        }
+        if_within(ttl / 3, || {
+            assert_eq!(queue(&server), ["w"]);
+            release(&server, &first["token"]);
+            assert_eq!(lock_answer(waiting).0, 200);
+        })
+    });
 }

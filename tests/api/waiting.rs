@@ -10,7 +10,7 @@ use etcd::messages::{
 use serde_json::json;
 
 use crate::support::etcd::{Exchange, Http2, gateway, message};
-use crate::support::process::{Cluster, Node, PATIENCE, metric, stays, wait};
+use crate::support::process::{Cluster, Node, metric, stays, wait};
 
 const LARGE: usize = 1 << 20;
 const SMALL_BUDGETS: &str = "value = '1MiB'\ntxn_bytes = '1MiB'\nin_flight_bytes = '1MiB'\n\
@@ -24,7 +24,7 @@ fn start(limits: &str) -> Cluster {
 }
 
 fn put(node: &Node, key: &str, len: usize) -> u64 {
-    let reply = node.client().with_timeout(PATIENCE).put(key, "v".repeat(len)).expect("a response");
+    let reply = node.client().put(key, "v".repeat(len)).expect("a response");
     assert!(reply.status < 300, "{}", reply.text());
     reply.revision().expect("a revision")
 }

@@ -11,17 +11,15 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use testing::jwt::SIGNERS;
 
-use crate::gate::{Gate, Held};
 use crate::support::etcd::Http2;
 use crate::support::jwt;
-use crate::support::process::{
-    Client, Cluster, Node, PATIENCE, Reply, wait, wait_for_newest_rules,
-};
+use crate::support::process::{Client, Cluster, Node, Reply, wait, wait_for_newest_rules};
+use crate::support::proxy::{Held, Proxy};
 
 /// Sends a request without waiting for the response. `line` is the method and the target.
 pub(crate) fn begin(node: &Node, token: &str, line: &str, body: Value) -> Client {
     let (method, target) = line.split_once(' ').unwrap();
-    let (mut client, bearer) = (node.client().with_timeout(PATIENCE), format!("Bearer {token}"));
+    let (mut client, bearer) = (node.client(), format!("Bearer {token}"));
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let header = (!token.is_empty()).then_some(("Authorization", &*bearer));
     client.send(method, target, header.as_slice(), body.as_bytes()).unwrap();
@@ -70,21 +68,21 @@ pub(crate) fn set_tokens(node: &mut Node, names: &[&str]) {
 
 /// Three nodes. While the gate holds everything, node 3 receives no entries but still reaches the
 /// leader.
-pub(crate) fn with_gated_follower() -> (Cluster, Gate) {
-    let mut cluster = Cluster::new(3, "[limits]\nrequest_timeout = \"20s\"\n");
+pub(crate) fn with_gated_follower() -> (Cluster, Proxy) {
+    let mut cluster = Cluster::new(3, "");
     let target = cluster.nodes[2].addr;
-    let gate = Gate::before(target);
+    let gate = Proxy::start(target);
     for node in &mut cluster.nodes {
         let path = node.dir.join("node.toml");
         fs::write(
             &path,
-            fs::read_to_string(&path).unwrap().replace(&format!("http://{target}"), &gate.url),
+            fs::read_to_string(&path).unwrap().replace(&format!("http://{target}"), &gate.url()),
         )
         .unwrap();
         set_secret(node);
     }
     cluster.nodes[2].env.extend([
-        ("MMAPD_NODE__ADVERTISE".into(), gate.url.clone().into()),
+        ("MMAPD_NODE__ADVERTISE".into(), gate.url().into()),
         ("MMAPD_RAFT__ELECTION_TIMEOUT".into(), "10s".into()),
     ]);
     cluster.start_all();

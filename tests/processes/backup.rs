@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use crate::lost_databases::damage;
-use process::{Client, Cluster, Node, PATIENCE, Reply, free_port, wait};
+use process::{Client, Cluster, Node, Reply, free_port, wait};
 use rustix::process::Signal;
 
 const BUMP: u64 = 1_000_000_000;
@@ -352,7 +352,7 @@ fn a_backup_goes_on_while_the_store_changes() {
     old.start();
     fill(&mut old.client(), 60);
     // Asked for, and not read: what follows is written while it waits.
-    let mut slow = old.client().with_timeout(PATIENCE);
+    let mut slow = old.client();
     slow.send("GET", "/v1/backup", &[], b"").expect("sent");
     let mut client = old.client();
     for round in 0..20 {

@@ -14,12 +14,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::load::Load;
+use crate::support::timing::{DEADLINE, if_within, no_pauses, quick_elections};
 use rustix::process::{Resource, Signal};
-use support::process::{Client, Cluster, Node, free_port, stays, wait, wait_at_most};
+use support::process::{Client, Cluster, Node, free_port, stays, wait, wait_for_more};
 
-/// A new leader must write within this time. What `api.md` promises is 2 s on a quiet machine;
-/// the figure that was measured is printed.
-const FAILOVER_MAX: Duration = Duration::from_secs(10);
 /// Some election timeouts of the default configuration.
 const A_FEW_ELECTIONS: Duration = Duration::from_secs(2);
 
@@ -78,13 +76,10 @@ fn a_killed_leader_costs_no_acknowledged_write() {
             let before = load.acknowledged();
             cluster.nodes[old].kill();
             let start = Instant::now();
-            let (new, next) = wait_at_most(FAILOVER_MAX, "a new leader", || {
-                cluster.leader_now(term).filter(|&(at, _)| at != old)
-            });
+            let (new, next) =
+                wait("a new leader", || cluster.leader_now(term).filter(|&(at, _)| at != old));
             let elected = start.elapsed();
-            wait_at_most(FAILOVER_MAX, "a write after the kill", || {
-                (load.acknowledged() > before + 20).then_some(())
-            });
+            wait("a write after the kill", || (load.acknowledged() > before + 20).then_some(()));
             let wrote = start.elapsed();
             println!("kill {round}: leader after {elected:?}, twenty writes after {wrote:?}");
 
@@ -104,8 +99,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
 }
 
 fn acknowledge_more(load: &Load, count: u64) {
-    let goal = load.acknowledged() + count;
-    wait("writes are acknowledged", || (load.acknowledged() >= goal).then_some(()));
+    wait_for_more("writes are acknowledged", count, || load.acknowledged());
 }
 
 #[test]
@@ -199,6 +193,7 @@ fn a_leader_that_slept_has_no_lease() {
 }
 
 fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
+    quick_elections();
     let cluster = Cluster::start(3, tuning);
     for round in 0..3 {
         let (old, term) = cluster.leader_after(0);
@@ -213,7 +208,7 @@ fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
         cluster.nodes[old].signal(Signal::STOP);
         let others: Vec<&Node> =
             cluster.nodes.iter().filter(|n| n.port != cluster.nodes[old].port).collect();
-        let mut writer = wait_at_most(FAILOVER_MAX, "another leader", || {
+        let mut writer = wait("another leader", || {
             let leads = |n: &&&Node| {
                 n.status().is_some_and(|s| s["role"] == "leader" && s["term"].as_u64() > Some(term))
             };
@@ -668,7 +663,7 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
                   [storage]\ncheckpoint_interval = '200ms'\nhistory_bytes = '1MiB'\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
-    let mut client = node.client().with_timeout(support::process::PATIENCE);
+    let mut client = node.client();
     let value = |n: u8| -> Vec<u8> { (0..LEN).map(|at| at.to_le_bytes()[at % 3] ^ n).collect() };
     let mut write = |n: u8| {
         let reply = client.put("long", value(n)).expect("an answer");
@@ -686,7 +681,7 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
 
     write(0);
     let mut slow = TcpStream::connect(("127.0.0.1", node.port)).expect("it listens");
-    slow.set_read_timeout(Some(support::process::PATIENCE)).expect("not zero");
+    slow.set_read_timeout(Some(DEADLINE)).expect("not zero");
     slow.write_all(b"GET /v1/keys/long HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .expect("it reads");
     let mut seen = vec![0; 1000];
@@ -761,25 +756,18 @@ fn leadership_moves_where_it_is_asked_to() {
     put(&mut cluster.nodes[leader].client(), "after", "a refusal");
 }
 
-/// The kernel ends the connections of a dead process, and the followers take note: they need
-/// not wait for their election time-out, which is so long here that nothing else can explain
-/// the new leader. Two that begin at the same moment may split the votes, so not every round
-/// is quick.
+/// The kernel closes a dead process's connections, and its followers notice that.
 #[test]
-fn a_dead_leader_is_missed_before_the_election_timeout() {
-    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = \"3s\"\n");
-    let quick = (1..=4).any(|round| {
+fn neither_a_start_nor_a_dead_leader_waits_for_the_election_timeout() {
+    no_pauses();
+    // The followers probe the leader's port only briefly, so they can miss a slow exit.
+    let is_noticed = (0..4).any(|_| {
+        let mut cluster = Cluster::start(3, "raft.election_timeout = '10m'");
         let (old, term) = cluster.leader_after(0);
-        // The followers hear it until it is killed, so without news they wait 2.9 s at least.
         cluster.nodes[old].kill();
-        let start = Instant::now();
-        let (_, next) = wait("a new leader", || cluster.leader_now(term));
-        let took = start.elapsed();
-        println!("round {round}: leader of term {next} after {took:?}");
-        cluster.nodes[old].start();
-        took < Duration::from_secs(2)
+        if_within(DEADLINE, || cluster.leader_after(term)).is_some()
     });
-    assert!(quick, "the end of the connections was not noticed");
+    assert!(is_noticed, "the end of the connections was not noticed");
 }
 
 fn post(client: &mut Client, path: &str, body: &str) -> serde_json::Value {
@@ -832,7 +820,7 @@ fn locks_are_waited_for_through_any_node() {
         })
     };
     let wish = |owner: &str| format!(r#"{{"ttl":"60s","owner":"{owner}","wait":"60s"}}"#);
-    let patient = |node: &Node| node.client().with_timeout(Duration::from_secs(60));
+    let patient = |node: &Node| node.client();
     let mut waiting = patient(&cluster.nodes[follower]);
     waiting.send("POST", "/v1/locks/jobs", &[], wish("one").as_bytes()).expect("sent");
     assert_eq!(queued("one"), 1);

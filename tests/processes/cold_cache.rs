@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::support::process::{Client, Cluster, Node, PATIENCE, wait};
+use crate::support::process::{Client, Cluster, Node, wait};
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
 const SLOW_DISK: &str = r#"
@@ -30,7 +30,7 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
     let value = "v".repeat(1500);
     let line = |key| format!(r#"{{"put":{{"key":"{key:04}","value":"{value}"}}}}"#);
     let lines: Vec<String> = (0..2 * WRITES).map(line).collect();
-    let mut client = node.client().with_timeout(PATIENCE);
+    let mut client = node.client();
     assert_eq!(
         client.ask("POST", "/v1/batch", &[], lines.join("\n").as_bytes()).unwrap().status,
         200
@@ -51,8 +51,7 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
 
     fs::write(node.dir.join("slow"), "").unwrap();
     let start = std::time::Instant::now();
-    let mut clients: Vec<Client> =
-        (0..WRITES).map(|_| node.client().with_timeout(3 * PATIENCE)).collect();
+    let mut clients: Vec<Client> = (0..WRITES).map(|_| node.client()).collect();
     for (number, client) in clients.iter_mut().enumerate() {
         client
             .send("PUT", &format!("/v1/keys/{:04}?timeout=60s", 2 * number), &[], b"new")

@@ -214,14 +214,14 @@ fn measured_work_for_clients_does_not_delay_the_traffic_between_nodes() {
     let lines: String = (0..100_000)
         .map(|number| format!("{{\"put\":{{\"key\":\"{number}\",\"value\":\"v\"}}}}\n"))
         .collect();
-    let mut client = Client::to(addr).with_timeout(Duration::from_secs(60));
+    let mut client = Client::to(addr);
     let reply = client.ask("POST", "/v1/batch", &[], lines.as_bytes()).expect("an answer");
     assert!(reply.text().contains("\"applied\":100000"), "{}", reply.status);
     // Each count takes one thread for a while, and there is only one.
     std::thread::scope(|scope| {
         for _ in 0..COUNTERS {
             scope.spawn(move || {
-                let mut client = Client::to(addr).with_timeout(Duration::from_secs(60));
+                let mut client = Client::to(addr);
                 for _ in 0..3 {
                     let path = "/v1/keys?count_only=true&consistency=stale";
                     assert_eq!(client.get(path).expect("an answer").status, 200);

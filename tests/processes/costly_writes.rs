@@ -7,11 +7,9 @@ use etcd::messages::{TxnRequest, TxnResponse};
 use serde_json::{Value, json};
 
 use crate::accounts::with_gated_follower;
-use crate::gate::Held;
 use crate::support::etcd::{Http2, message};
-use crate::support::process::{
-    Cluster, Node, PATIENCE, wait, wait_for_newest_rules, whole_machine,
-};
+use crate::support::process::{Cluster, Node, wait, wait_for_newest_rules, whole_machine};
+use crate::support::proxy::Held;
 
 const KEYS: usize = 20_000;
 /// Transactions that are sent at once. Their size alone would admit all of them.
@@ -56,7 +54,7 @@ fn measured_transactions_that_scan_enter_the_log_one_at_a_time() {
     wait_for_newest_rules(leader.addr, "");
     fill(leader);
     cluster.settle();
-    let quiet = cluster.nodes[(at + 2) % 3].client().with_timeout(PATIENCE);
+    let quiet = cluster.nodes[(at + 2) % 3].client();
     let mut quiet = quiet.with_source(Ipv4Addr::new(127, 0, 0, 2));
 
     // Six scans read more keys than a transaction may.

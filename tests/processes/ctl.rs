@@ -20,6 +20,7 @@ mod sync;
 mod undo;
 
 use crate::support;
+use crate::support::timing::DEADLINE;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -783,7 +784,7 @@ fn endpoints_of_two_clusters_are_refused() {
 fn one_endpoint_is_not_asked_for_its_cluster() {
     let (url, requests) = listens();
     assert_eq!(Ctl { endpoints: vec![url] }.run(&["get", "k"]).status.code(), FAILURE);
-    let first = requests.recv_timeout(support::process::PATIENCE).expect("a request");
+    let first = requests.recv_timeout(DEADLINE).expect("a request");
     assert!(first.starts_with("GET /v1/keys/k"), "{first}");
 }
 

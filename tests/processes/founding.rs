@@ -7,8 +7,9 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use support::process::{Client, Cluster, Node, PATIENCE, free_port, stays, wait};
+use support::process::{Client, Cluster, Node, free_port, stays, wait};
 
 /// What `/readyz` says while a node does not serve.
 fn waits_for(node: &Node, words: &str) {
@@ -229,7 +230,7 @@ fn a_node_whose_cluster_is_named_does_not_found_another() {
     let mut node = guarded(1, dir.path(), &format!("[cluster]\nid = \"{id}\"\n"));
     node.spawn();
     waits_for(&node, "mount their volume");
-    stays(PATIENCE / 8, "it founds nothing", || {
+    stays(Duration::from_millis(2500), "it founds nothing", || {
         node.client().get("/readyz").is_ok_and(|reply| reply.status == 503)
     });
 }
@@ -374,7 +375,7 @@ fn a_replaced_machine_that_returns_is_a_stranger() {
     wait("the others hear it", || {
         alarms(&cluster.nodes[0]).contains("foreign-member").then_some(())
     });
-    stays(PATIENCE / 10, "the new one serves, and the alarm stands", || {
+    stays(Duration::from_secs(2), "the new one serves, and the alarm stands", || {
         let reads = new.client().read("a").is_ok_and(|reply| reply.text() == "1");
         reads && alarms(&cluster.nodes[0]).contains("foreign-member")
     });

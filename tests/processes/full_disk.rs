@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::database_disk::Mounted;
 use crate::faults::{Undo, all_there, fill, node_in, put_some, put_until_refused, tmpfs};
 use crate::skip::require;
-use crate::support::process::{Cluster, Node, stays, wait, wait_at_most};
+use crate::support::process::{Cluster, Node, stays, wait};
 
 fn has_alarm(node: &Node) -> bool {
     let status = node.status().unwrap_or_default();
@@ -153,10 +153,10 @@ fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
     let full_id = cluster.nodes[full].id;
     fill(&root.path().join(format!("disk{full_id}/filler")));
     let other = &cluster.nodes[(full + 1) % 3];
-    let mut client = other.client().with_timeout(Duration::from_secs(20));
+    let mut client = other.client();
     let value = "x".repeat(100_000);
     let mut number = 0;
-    wait_at_most(Duration::from_secs(60), "another node leads", || {
+    wait("another node leads", || {
         number += 1;
         let reply = client.put(&format!("key{number}"), &value).unwrap();
         assert!(reply.status < 300, "others have room: {} {}", reply.status, reply.text());
@@ -185,7 +185,7 @@ fn when_all_disks_are_full_reads_and_deletions_go_on() {
         return;
     };
     cluster.start_all();
-    let mut client = cluster.nodes[0].client().with_timeout(Duration::from_secs(30));
+    let mut client = cluster.nodes[0].client();
     let value = "x".repeat(100_000);
     let mut written = 0;
     let refused = loop {
@@ -200,7 +200,7 @@ fn when_all_disks_are_full_reads_and_deletions_go_on() {
     assert_eq!((refused.status, refused.json()["code"].as_str()), (507, Some("no-space")));
     for node in &mut cluster.nodes {
         assert!(node.exited().is_none(), "a full disk ends no node: {}", node.log_tail());
-        let mut client = node.client().with_timeout(Duration::from_secs(20));
+        let mut client = node.client();
         let last = client.read(&format!("key{:05}", written - 1)).unwrap();
         assert_eq!((last.status, last.body.len()), (200, value.len()));
     }

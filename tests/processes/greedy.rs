@@ -222,7 +222,7 @@ impl Drop for Stop<'_> {
 fn send(node: &Node, request: &Greedy, is_nearly_full: bool) -> Vec<u16> {
     let Greedy { name, method, path, headers, body, allowed } = request;
     let send = || {
-        let mut client = node.client().with_timeout(Duration::from_secs(60));
+        let mut client = node.client();
         let reply = client.ask(method, path, headers, body).expect("an answer");
         let is_allowed = allowed.contains(&reply.status) || is_nearly_full && reply.status == 507;
         assert!(is_allowed, "{name}: {} {}", reply.status, reply.text());
@@ -237,7 +237,7 @@ fn send(node: &Node, request: &Greedy, is_nearly_full: bool) -> Vec<u16> {
 /// Fills the store. Returns the last revision.
 fn prepare(cluster: &Cluster) -> u64 {
     let (leader, term) = cluster.leader_after(0);
-    let revision = fill(&mut cluster.nodes[leader].client().with_timeout(Duration::from_secs(60)));
+    let revision = fill(&mut cluster.nodes[leader].client());
     assert_eq!(cluster.leader_after(0).1, term, "filling the store made an election");
     revision
 }
@@ -406,7 +406,7 @@ fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
                         break;
                     }
                     // Neither a refusal nor a closed connection stops it.
-                    let client = node.client().with_timeout(Duration::from_secs(20));
+                    let client = node.client();
                     let _ = client.with_source(address).ask(method, path, headers, body);
                 }
             });

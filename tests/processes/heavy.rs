@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::archive::Fixture;
 use crate::support::etcd::{Http2, message};
-use crate::support::process::{Cluster, Node, PATIENCE, Reply, metric, pause, whole_machine};
+use crate::support::process::{Cluster, Node, Reply, metric, pause, whole_machine};
 
 const VALUE: usize = 2 << 20;
 /// The keys below `app/`, of 100 kB each.
@@ -73,15 +73,14 @@ const CLIENTS: [(usize, Work); 12] = [
 ];
 
 fn ask(node: &Node, method: &str, path: &str, body: &str) -> Reply {
-    let mut client = node.client().with_timeout(3 * PATIENCE);
+    let mut client = node.client();
     let reply = client.ask(method, path, &[], body.as_bytes()).unwrap();
     assert!(reply.status < 300, "{method} {path}: {}", reply.text());
     reply
 }
 
 fn connect(node: &Node) -> Http2 {
-    let mut grpc = Http2::with_window(node.addr, 1 << 20).unwrap();
-    grpc.patience = 3 * PATIENCE;
+    let grpc = Http2::with_window(node.addr, 1 << 20).unwrap();
     grpc
 }
 

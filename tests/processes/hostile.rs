@@ -20,7 +20,8 @@ use testing::Rng;
 
 use crate::routes::{self, Target};
 use crate::support::etcd::{Exchange, Http2};
-use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, whole_machine};
+use crate::support::process::{Client, Cluster, Node, Reply, whole_machine};
+use crate::support::timing::DEADLINE;
 
 /// `limits.value` and `limits.txn_bytes`.
 const LARGEST: usize = 256 << 10;
@@ -95,20 +96,20 @@ struct QuietTeam<'a> {
 
 impl<'a> QuietTeam<'a> {
     fn new(node: &'a Node) -> Self {
-        let mut client = node.client().with_timeout(PATIENCE);
+        let mut client = node.client();
         let lock = ask(&mut client, "b", "POST", "/v1/locks/b/held", r#"{"ttl":"20s"}"#).json();
         Self { node, client, watch: Self::watch(node), lock, writes: 0 }
     }
 
     fn move_to(&mut self, node: &'a Node) {
         self.node = node;
-        self.client = node.client().with_timeout(PATIENCE);
+        self.client = node.client();
         self.watch = Self::watch(node);
     }
 
     fn watch(node: &Node) -> BufReader<TcpStream> {
         let mut stream = TcpStream::connect(node.addr).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let headers = "Host: localhost\r\nAuthorization: Bearer b";
         write!(stream, "GET /v1/watch?prefix=b/ HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
         let (mut stream, mut status) = (BufReader::new(stream), String::new());
@@ -146,7 +147,7 @@ impl<'a> QuietTeam<'a> {
 
 /// Gives the hostile team something large to read, a lease, and a lock to wait for.
 fn seed_data(node: &Node) {
-    let mut client = node.client().with_timeout(PATIENCE);
+    let mut client = node.client();
     ask(&mut client, "a", "POST", "/v1/leases", r#"{"ttl":"1h","id":7}"#);
     ask(&mut client, "a", "POST", "/v1/locks/a/data/0", r#"{"ttl":"1h"}"#);
     for nth in 0..8 {

@@ -2,84 +2,24 @@
 //! firewall does that lost its memory. New connections work. Or connections lead to the wrong node.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
-use crate::support;
-
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::thread;
 
-use support::process::{Cluster, Node, free_port, wait};
-
-/// Passes connections on.
-struct Proxy {
-    port: u16,
-    /// The port that new connections go to.
-    target: Arc<AtomicU16>,
-    /// Connections with lower numbers hang.
-    first: Arc<AtomicU64>,
-    /// The number of the next one.
-    next: Arc<AtomicU64>,
-}
-
-impl Proxy {
-    fn to(target: u16) -> Self {
-        let port = free_port();
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        let (first, next) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let target = Arc::new(AtomicU16::new(target));
-        let proxy = Self { port, target: target.clone(), first: first.clone(), next: next.clone() };
-        thread::spawn(move || {
-            for from in listener.incoming().map_while(Result::ok) {
-                let number = next.fetch_add(1, Ordering::SeqCst);
-                let target = target.load(Ordering::SeqCst);
-                let Ok(to) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)) else { continue };
-                for (from, to) in [(&from, &to), (&to, &from)] {
-                    let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-                    let first = first.clone();
-                    thread::spawn(move || pass(from, to, || number < first.load(Ordering::SeqCst)));
-                }
-            }
-        });
-        proxy
-    }
-
-    fn hang(&self) {
-        self.first.store(self.next.load(Ordering::SeqCst), Ordering::SeqCst);
-    }
-}
-
-fn pass(mut from: TcpStream, mut to: TcpStream, hangs: impl Fn() -> bool) {
-    let mut bytes = [0; 4096];
-    while let Ok(count @ 1..) = from.read(&mut bytes) {
-        if !hangs() && to.write_all(&bytes[..count]).is_err() {
-            break;
-        }
-    }
-    if !hangs() {
-        drop(to.shutdown(Shutdown::Both));
-    }
-}
+use crate::support::process::{Cluster, Node, wait};
+use crate::support::proxy::{Backend, Proxy};
 
 /// Three nodes that reach each other through proxies. Node 1 leads.
 fn behind_proxies() -> (Cluster, Vec<Proxy>) {
     let mut cluster = Cluster::new(3, "");
-    let proxies: Vec<Proxy> = cluster.nodes.iter().map(|node| Proxy::to(node.port)).collect();
+    let proxies: Vec<Proxy> = cluster.nodes.iter().map(|node| Proxy::start(node.addr)).collect();
     let url = |port: u16| format!("http://127.0.0.1:{port}\"");
     for (node, own) in cluster.nodes.iter().zip(&proxies) {
         let path = node.dir.join("node.toml");
         let mut text = fs::read_to_string(&path).unwrap();
         for (peer, proxy) in cluster.nodes.iter().zip(&proxies) {
-            text = text.replace(&url(peer.port), &url(proxy.port));
+            text = text.replace(&url(peer.port), &url(proxy.address.port()));
         }
-        let advertise = format!("advertise = \"{}\nlisten", url(own.port));
+        let advertise = format!("advertise = \"{}\nlisten", url(own.address.port()));
         fs::write(path, text.replace("listen", &advertise)).unwrap();
-    }
-    // A busy machine can delay heartbeats. These two then still reject node 3's pre-votes.
-    for node in &cluster.nodes[..2] {
-        node.tune("[raft]\nelection_timeout = '8s'\n");
     }
     cluster.start_all();
     let moved = cluster.nodes[0].client().ask("POST", "/v1/cluster/leader", &[], br#"{"to":1}"#);
@@ -96,7 +36,7 @@ fn a_member_whose_connections_hang_gets_new_ones() {
         assert!(cluster.nodes[0].client().put("large", vec![b'x'; 1 << 20]).unwrap().status < 300);
     }
     cluster.settle();
-    proxies[2].hang();
+    proxies[2].hang_open_connections();
     assert_eq!(cluster.nodes[0].client().put("color", "blue").unwrap().status, 201);
     let held = || cluster.nodes[2].client().get("/v1/keys/color?consistency=stale").ok();
     wait("node 3 has the write", || held().filter(|it| it.text() == "blue"));
@@ -109,7 +49,7 @@ fn a_connection_to_the_wrong_node_is_not_reused() {
     let (mut cluster, proxies) = behind_proxies();
     let point = |cluster: &Cluster, shift: usize| {
         for (at, proxy) in proxies.iter().enumerate() {
-            proxy.target.store(cluster.nodes[(at + shift) % 3].port, Ordering::SeqCst);
+            proxy.switch(Backend::Node(cluster.nodes[(at + shift) % 3].addr));
         }
     };
     cluster.nodes.iter_mut().for_each(Node::kill);

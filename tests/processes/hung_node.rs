@@ -2,6 +2,7 @@
 //! nobody may lose a lease or wait for long.
 
 use crate::support;
+use crate::support::timing::default_timeouts;
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -58,6 +59,7 @@ fn leases_outlive(cluster: &Cluster, hangs: usize) {
 /// another node.
 #[test]
 fn a_node_that_comes_back_releases_no_lock_of_others() {
+    default_timeouts();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let hangs = (leader + 1) % 3;
@@ -82,6 +84,7 @@ fn a_node_that_comes_back_releases_no_lock_of_others() {
 
 #[test]
 fn leases_outlive_a_follower_that_hangs() {
+    default_timeouts();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     leases_outlive(&cluster, (leader + 1) % 3);
@@ -89,6 +92,7 @@ fn leases_outlive_a_follower_that_hangs() {
 
 #[test]
 fn leases_outlive_a_leader_that_hangs() {
+    default_timeouts();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     leases_outlive(&cluster, leader);

@@ -1,6 +1,5 @@
 //! Clients that read and write through any node while nodes die, and write down what they saw. Every
 //! second one speaks gRPC.
-#![allow(dead_code, reason = "each test binary uses its own part")]
 
 mod grpc;
 

@@ -34,7 +34,7 @@ pub(crate) fn damage(db: &Path, key: &str) -> usize {
 fn a_cluster_whose_databases_are_all_damaged_makes_whole_ones() {
     let mut cluster = Cluster::start(3, TINY_LOG);
     let (leader, _) = cluster.leader_after(0);
-    let mut client = cluster.nodes[leader].client().with_timeout(Duration::from_secs(20));
+    let mut client = cluster.nodes[leader].client();
     for from in (0..KEYS).step_by(500) {
         let line =
             |n: usize| format!("{{\"put\":{{\"key\":\"key-{n:05}\",\"value\":\"{n:0400}\"}}}}\n");

@@ -14,7 +14,7 @@ use std::thread;
 
 use crate::load::Load;
 use serde_json::{Value as Json, json};
-use support::process::{Client, Cluster, Node, Reply, free_port, wait};
+use support::process::{Client, Cluster, Node, Reply, free_port, wait, wait_for_more};
 
 /// A node that is given nothing but its place.
 fn bare(id: u64, dir: &Path, more: &[&str]) -> Node {
@@ -199,8 +199,7 @@ fn a_dead_machine_is_replaced_under_load() {
 }
 
 fn more(load: &Load, count: u64) {
-    let goal = load.acknowledged() + count;
-    wait("writes are acknowledged", || (load.acknowledged() >= goal).then_some(()));
+    wait_for_more("writes are acknowledged", count, || load.acknowledged());
 }
 
 #[test]
@@ -536,7 +535,7 @@ fn write_some(node: &Node, name: &str) {
 fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
     // The leader must still lead when the other one is back, or it forgets what that one has
     // acknowledged.
-    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = \"4s\"\n");
+    let mut cluster = Cluster::start(3, "");
     let (leader, term) = cluster.leader_after(0);
     let (other, down) = ((leader + 1) % 3, (leader + 2) % 3);
     write_some(&cluster.nodes[leader], "early");

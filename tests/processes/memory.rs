@@ -1,6 +1,7 @@
 //! The memory of a node whose load has ended, and the automatic memory limit.
 
-use crate::support::process::{Cluster, Node, PATIENCE, free_port, metric, wait, wait_at_most};
+use crate::support::process::{Cluster, Node, free_port, metric, wait, wait_at_most};
+use crate::support::timing::DEADLINE;
 
 const KEYS: u64 = 200_000;
 const LINES: u64 = 2000;
@@ -11,7 +12,7 @@ const AT_REST: u64 = 40_000_000;
 fn an_idle_node_gives_back_what_its_load_has_taken() {
     let cluster = Cluster::start(1, "limits.memory = '4GiB'");
     let (node, value) = (&cluster.nodes[0], "v".repeat(256));
-    let (mut client, mut most) = (node.client().with_timeout(PATIENCE), 0);
+    let (mut client, mut most) = (node.client(), 0);
     for first in (0..KEYS / LINES).map(|batch| batch * LINES) {
         // Keys that lie far apart change many pages.
         let line = |n| format!(r#"{{"put":{{"key":"{:06}","value":"{value}"}}}}"#, n * 7919 % KEYS);
@@ -25,7 +26,7 @@ fn an_idle_node_gives_back_what_its_load_has_taken() {
     let reserve = || std::fs::metadata(node.dir.join("db.mmapd.reserve")).unwrap().len();
     wait("the disk reserve covers larger checkpoints", || (reserve() > 96 << 20).then_some(()));
     let has_shrunk = || (node.anonymous_bytes() < AT_REST).then_some(());
-    wait_at_most(4 * PATIENCE, "the node gives its memory back", has_shrunk);
+    wait_at_most(2 * DEADLINE, "the node gives its memory back", has_shrunk);
     assert_eq!(node.client().read("000001").unwrap().text(), value);
 }
 
@@ -62,7 +63,7 @@ fn explicit_sizes_override_only_the_automatic_memory_limit() {
             let is_lowered = log.lines().any(|it| it.contains("lowered") && it.contains(name));
             assert_eq!(is_lowered, !overrides, "{name}");
         }
-        let mut client = node.client().with_timeout(PATIENCE);
+        let mut client = node.client();
         for key in ["a", "b", "c", "d", "e"] {
             assert_eq!(client.put(key, "v".repeat(7 << 20)).unwrap().status, 201);
         }

@@ -7,7 +7,6 @@
 //! when [`Net`] is dropped.
 //!
 //! Left out: delays and reordering; not every kernel has `netem`.
-#![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::collections::BTreeSet;
 use std::fs::File;

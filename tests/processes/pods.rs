@@ -6,16 +6,16 @@ use std::process::Command;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal};
 
-use crate::gate::{Gate, Held};
 use crate::skip::require;
 use crate::support::process::{Client, Node, free_port, send_signal, wait};
+use crate::support::proxy::{Held, Proxy};
 
 #[test]
 fn a_restarted_node_is_ready_once_the_voters_reach_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let ports = [(); 3].map(|()| free_port());
-    let gates = ports.map(|port| Gate::before(([127, 0, 0, 1], port).into()));
-    let url = |at: usize| gates[at].url.replace("127.0.0.1", "localhost");
+    let gates = ports.map(|port| Proxy::start(([127, 0, 0, 1], port).into()));
+    let url = |at: usize| gates[at].url().replace("127.0.0.1", "localhost");
     let peers = format!("1={},2={},3={}", url(0), url(1), url(2));
     let mut nodes = [0, 1, 2].map(|at| {
         let id = (at + 1).to_string();

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::support::etcd::{Http2, gateway, message, number};
 use crate::support::process::{Cluster, wait};
+use crate::support::timing::{no_pauses, quick_elections};
 
 fn watch(key: &str) -> WatchRequest {
     message(json!({"create_request": {"key": key}}))
@@ -16,7 +17,7 @@ fn watch(key: &str) -> WatchRequest {
 
 #[test]
 fn a_compaction_cancels_no_watch_of_a_follower_that_was_behind() {
-    let cluster = Cluster::start(3, "[raft]\nelection_timeout = \"3s\"\n");
+    let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
     let grpc = Http2::to(follower.addr);
@@ -44,7 +45,7 @@ fn a_compaction_cancels_no_watch_of_a_follower_that_was_behind() {
 
 #[test]
 fn a_watch_that_requires_a_leader_resumes_during_an_election() {
-    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = \"2s\"\n");
+    let mut cluster = Cluster::start(3, "");
     let (leader, term) = cluster.leader_after(0);
     let mut grpc = Http2::to(cluster.nodes[(leader + 1) % 3].addr);
     grpc.headers = vec![("hasleader", "true".into())];
@@ -65,7 +66,8 @@ fn a_watch_that_requires_a_leader_resumes_during_an_election() {
 
 #[test]
 fn a_renewal_goes_to_the_next_leader_if_the_old_one_hangs() {
-    let cluster = Cluster::start(3, "[limits]\nrequest_timeout = \"15s\"\n");
+    quick_elections();
+    let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let follower = &cluster.nodes[(leader + 1) % 3];
     gateway(follower.addr, "lease/grant", json!({"ID": 7, "TTL": 600})).expect("a lease");
@@ -76,6 +78,7 @@ fn a_renewal_goes_to_the_next_leader_if_the_old_one_hangs() {
 
 #[test]
 fn leases_end_although_the_leader_changes_every_second() {
+    no_pauses();
     let cluster = Cluster::start(3, "");
     let mut client = cluster.nodes[0].client();
     let locked = client.ask("POST", "/v1/locks/job", &[], br#"{"ttl":"2s"}"#);

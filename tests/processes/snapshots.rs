@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::database_disk::Mounted;
 use crate::skip::require;
-use crate::support::process::{Client, Cluster, Node, free_port, stays, wait, wait_at_most};
+use crate::support::process::{Client, Cluster, Node, free_port, stays, wait};
 
 /// Files so small that the log is soon compacted away.
 const TINY_LOG: &str = r#"
@@ -66,7 +66,7 @@ fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
     let (leader, term) = stopped.expect("a transfer was interrupted");
     let other = (leader + 2) % 3;
     let mut client = cluster.nodes[other].client();
-    wait_at_most(Duration::from_secs(40), "a write without the old leader", || {
+    wait("a write without the old leader", || {
         let reply = client.ask("PUT", "/v1/keys/after?timeout=1s", &[], b"x").ok()?;
         matches!(reply.status, 200 | 201).then_some(())
     });
@@ -144,7 +144,7 @@ fn a_snapshot_goes_on_after_the_disk_of_its_receiver_has_stalled() {
     stays(STALL, "the part that has arrived is kept", || arrived() >= before);
     stalling.go_on();
     let mut least = before;
-    wait_at_most(Duration::from_secs(60), "the snapshot is whole", || {
+    wait("the snapshot is whole", || {
         let now = arrived();
         assert!(now == 0 || now >= least, "it began again: {now} bytes after {least}");
         least = least.max(now);
@@ -186,7 +186,7 @@ fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
     });
     assert_eq!(second.client().get("/readyz").expect("an answer").status, 503);
     mounted.resize(400 << 20);
-    wait_at_most(Duration::from_secs(60), "the alarms end", || {
+    wait("the alarms end", || {
         let any = has_alarm(&second, "no-space")? || has_alarm(first, "snapshot-refused")?;
         (!any).then_some(())
     });

@@ -1,14 +1,11 @@
 //! A client of Server-Sent Events as small as it can be: one connection, messages as they come.
-#![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use serde_json::Value as Json;
 
-/// Longer than anything takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::timing::DEADLINE;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,7 +53,7 @@ pub(crate) fn open(
     last: Option<u64>,
 ) -> io::Result<Result<Events, Refused>> {
     let mut stream = TcpStream::connect(addr)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(DEADLINE))?;
     let resume = last.map_or_else(String::new, |id| format!("Last-Event-ID: {id}\r\n"));
     let head = format!("GET /v1/watch?{query} HTTP/1.1\r\nHost: localhost\r\n{resume}\r\n");
     stream.write_all(head.as_bytes())?;

@@ -14,15 +14,16 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::load::Load;
 use crate::net::Net;
 use crate::skip::require;
+use crate::support::timing::default_timeouts;
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use rustix::process::Signal;
-use support::process::{Client, Cluster, Node, wait};
+use support::process::{Client, Cluster, Node, wait, wait_for_more};
 
 /// Files so small that segments are rolled and checkpoints made all the time, and whoever was
 /// away for long needs a snapshot.
@@ -43,6 +44,7 @@ fn env_or(name: &str, default: u64) -> u64 {
 
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens() {
+    default_timeouts();
     let ops = env_or("TORTURE_OPS", 20_000);
     let seed = env_or("TORTURE_SEED", 1);
     let size = u8::try_from(env_or("TORTURE_NODES", 3)).expect("few nodes");
@@ -209,8 +211,7 @@ fn twenty_killed_leaders_cost_time_and_no_write() {
         let _clients = load.run_pinned(scope, &addrs, 1);
         for kill in 0..KILLS {
             let (leader, _) = cluster.leader_after(0);
-            let goal = load.acknowledged() + 50;
-            wait("writes before the kill", || (load.acknowledged() > goal).then_some(()));
+            wait_for_more("writes before the kill", 50, || load.acknowledged());
             let start = Instant::now();
             cluster.nodes[leader].kill();
             insist(&without(&cluster, leader), &format!("after-kill-{kill}"));
@@ -243,7 +244,7 @@ struct Patient {
 
 impl Patient {
     fn run(&self, addr: SocketAddr, name: &str) {
-        let mut client = Client::to(addr).with_timeout(Duration::from_secs(20));
+        let mut client = Client::to(addr);
         let mut count = 0;
         while !self.stop.load(Ordering::Relaxed) {
             count += 1;
@@ -270,8 +271,7 @@ impl Patient {
     }
 
     fn answers(&self, count: u64) {
-        let goal = self.answered.load(Ordering::Relaxed) + count;
-        wait("answers", || (self.answered.load(Ordering::Relaxed) >= goal).then_some(()));
+        wait_for_more("answers", count, || self.answered.load(Ordering::Relaxed));
     }
 }
 

@@ -7,6 +7,7 @@
 use crate::accounts::{ask, ok, set_secret, set_tokens};
 use crate::archive::Fixture;
 use crate::support;
+use crate::support::timing::default_timeouts;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -221,8 +222,14 @@ struct Release {
 
 const V0_3: Release = Release { version: "0.3.0", rules: 6 };
 const V0_4: Release = Release { version: "0.4.0", rules: 7 };
-const RELEASES: [Release; 4] =
-    [Release { version: "0.1.0", rules: 1 }, Release { version: "0.2.0", rules: 5 }, V0_3, V0_4];
+const V0_5: Release = Release { version: "0.5.0", rules: 8 };
+const RELEASES: [Release; 5] = [
+    Release { version: "0.1.0", rules: 1 },
+    Release { version: "0.2.0", rules: 5 },
+    V0_3,
+    V0_4,
+    V0_5,
+];
 
 impl Release {
     fn binary(self) -> PathBuf {
@@ -233,8 +240,16 @@ impl Release {
         binary
     }
 
+    /// Whether an upgrade from this release raises the feature version.
+    fn is_outdated(self) -> bool {
+        self.rules < NEWEST
+    }
+
     /// What `mmapctl cluster upgrade` says while these members still run this release.
     fn upgrade_status(self, members: &[u64]) -> Json {
+        if !self.is_outdated() {
+            return completed();
+        }
         json!({
             "rules": self.rules, "next": self.rules + 1, "waits_for": members, "outdated": [], "held": []
         })
@@ -313,9 +328,12 @@ fn upgrade(cluster: &Cluster) -> Json {
     serde_json::from_slice(&output.expect("mmapctl runs").stdout).unwrap_or_default()
 }
 
+fn completed() -> Json {
+    json!({"rules": NEWEST, "next": null, "waits_for": [], "outdated": [], "held": []})
+}
+
 fn wait_for_completion(cluster: &Cluster) {
-    let done = json!({"rules": NEWEST, "next": null, "waits_for": [], "outdated": [], "held": []});
-    wait("the upgrade is complete", || (upgrade(cluster) == done).then_some(()));
+    wait("the upgrade is complete", || (upgrade(cluster) == completed()).then_some(()));
 }
 
 fn wait_for_rules(cluster: &Cluster, want: u64) {
@@ -327,6 +345,7 @@ fn wait_for_rules(cluster: &Cluster, want: u64) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
+    default_timeouts();
     with_releases(rolling_upgrade);
 }
 
@@ -349,6 +368,9 @@ fn rolling_upgrade(release: Release) {
     torture.judge();
     cluster.settle();
     let node = &mut cluster.nodes[2];
+    if !release.is_outdated() {
+        return restart(node, release.binary());
+    }
     // From now on the released program refuses the files, and leaves them as they are.
     node.signal(Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
@@ -365,6 +387,7 @@ fn rolling_upgrade(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
+    default_timeouts();
     // 0.1.0 has no etcd API.
     RELEASES[1..].iter().copied().for_each(upgrade_with_a_tokens_file);
 }
@@ -402,6 +425,7 @@ fn upgrade_with_a_tokens_file(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn cluster_settings_wait_for_members_of_an_older_release() {
+    default_timeouts();
     let release = V0_3;
     let mut cluster = of_released(release, 3, "");
     let node = &mut cluster.nodes[0];
@@ -417,6 +441,7 @@ fn cluster_settings_wait_for_members_of_an_older_release() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn the_health_of_members_of_an_older_release_is_unknown() {
+    default_timeouts();
     let release = V0_3;
     let mut cluster = of_released(release, 3, "");
     restart(&mut cluster.nodes[0], today());
@@ -436,6 +461,7 @@ fn the_health_of_members_of_an_older_release_is_unknown() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
+    default_timeouts();
     let release = V0_3;
     let mut cluster = Cluster::new(3, "");
     for node in &mut cluster.nodes {
@@ -501,6 +527,7 @@ fn a_new_member_holds_the_feature_version_of_its_cluster() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_hold_across_two_releases_can_roll_back_to_the_first() {
+    default_timeouts();
     let mut cluster = of_released(V0_3, 3, "");
     wait_for_rules(&cluster, V0_3.rules);
     for node in &mut cluster.nodes {
@@ -524,6 +551,7 @@ fn a_hold_across_two_releases_can_roll_back_to_the_first() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn finalize_fails_through_a_member_with_the_previous_binary() {
+    default_timeouts();
     let mut cluster = of_released(V0_4, 3, "");
     wait_for_rules(&cluster, V0_4.rules);
     hold(&mut cluster.nodes[2], true);
@@ -560,7 +588,8 @@ fn a_held_upgrade_is_finalized_only_with_all_members() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
-    [V0_3, V0_4].into_iter().for_each(roll_back_and_finalize);
+    default_timeouts();
+    [V0_3, V0_4, V0_5].into_iter().for_each(roll_back_and_finalize);
 }
 
 fn roll_back_and_finalize(release: Release) {
@@ -573,7 +602,11 @@ fn roll_back_and_finalize(release: Release) {
         }
     };
     switch(&mut cluster, true);
-    wait("the upgrade is held", || (upgrade(&cluster)["held"] == json!([1, 2, 3])).then_some(()));
+    if release.is_outdated() {
+        wait("the upgrade is held", || {
+            (upgrade(&cluster)["held"] == json!([1, 2, 3])).then_some(())
+        });
+    }
 
     // A deletion in the background, a snapshot and a backup, all made by the new version.
     cluster.nodes[2].kill();
@@ -613,7 +646,8 @@ fn roll_back_and_finalize(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn an_archive_of_a_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
-    [V0_3, V0_4].into_iter().for_each(continue_archive);
+    default_timeouts();
+    [V0_3, V0_4, V0_5].into_iter().for_each(continue_archive);
 }
 
 fn continue_archive(release: Release) {
@@ -649,9 +683,10 @@ fn continue_archive(release: Release) {
     for revision in revisions {
         it.restores(&["--revision", &revision.to_string()], revision);
     }
-    // The release cannot replay the newer log, so it must not restore at all.
+    // A release that cannot replay the newer log must not restore at all.
     let (is_restored, output) = release_restores(&it);
-    assert!(!is_restored && output.contains("newer mmapd"), "{output}");
+    assert_eq!(is_restored, !release.is_outdated(), "{output}");
+    assert!(is_restored || output.contains("newer mmapd"), "{output}");
 }
 
 /// Of five nodes one has said that it knows the new rules, and is off when they begin. It comes back
@@ -659,7 +694,8 @@ fn continue_archive(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_node_that_was_off_during_the_switch_follows_it() {
-    with_releases(upgrade_with_a_node_down);
+    default_timeouts();
+    RELEASES.into_iter().filter(|it| it.is_outdated()).for_each(upgrade_with_a_node_down);
 }
 
 fn upgrade_with_a_node_down(release: Release) {
@@ -715,7 +751,8 @@ fn late_comer(program: PathBuf, via: &Node, dir: &Path) -> Node {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_released_node_that_joins_too_late_gets_nothing_and_is_named() {
-    with_releases(join_after_the_upgrade);
+    default_timeouts();
+    RELEASES.into_iter().filter(|it| it.is_outdated()).for_each(join_after_the_upgrade);
 }
 
 fn join_after_the_upgrade(release: Release) {
@@ -746,6 +783,7 @@ fn got_a_snapshot(node: &Node) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
+    default_timeouts();
     with_releases(snapshots_in_a_mixed_cluster);
 }
 

@@ -2,7 +2,6 @@
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Response};
 use base64::Engine as _;
@@ -16,7 +15,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 
-use super::process::{Client, PATIENCE};
+use super::process::Client;
+use super::timing::DEADLINE;
 
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -27,8 +27,6 @@ pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Sent with each request.
     pub(crate) headers: Vec<(&'static str, String)>,
-    /// How long each step may take.
-    pub(crate) patience: Duration,
 }
 
 impl Http2 {
@@ -46,7 +44,7 @@ impl Http2 {
     }
 
     pub(crate) fn with_window(address: SocketAddr, window: u32) -> Option<Self> {
-        let stream = std::net::TcpStream::connect_timeout(&address, PATIENCE / 10).ok()?;
+        let stream = std::net::TcpStream::connect_timeout(&address, DEADLINE).ok()?;
         stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true)).ok()?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().ok()?;
         let (sender, connection) = runtime.block_on(async {
@@ -59,11 +57,11 @@ impl Http2 {
                 .ok()
         })?;
         runtime.spawn(connection);
-        Some(Self { runtime, sender, headers: Vec::new(), patience: PATIENCE })
+        Some(Self { runtime, sender, headers: Vec::new() })
     }
 
     fn wait<T>(&self, work: impl Future<Output = Result<T, h2::Error>>) -> Result<T, String> {
-        let done = self.runtime.block_on(async { tokio::time::timeout(self.patience, work).await });
+        let done = self.runtime.block_on(async { tokio::time::timeout(DEADLINE, work).await });
         done.map_err(|late| late.to_string())?.map_err(|error| error.to_string())
     }
 

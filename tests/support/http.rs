@@ -5,7 +5,6 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use mmapd::auth::SharedAuthStore;
 use mmapd::config::Config;
@@ -15,8 +14,8 @@ use mmapd::{Credentials, Resources};
 use state::{Applied, Command};
 use tokio::sync::watch;
 
-/// Longer than anything takes, shorter than a test run.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) use super::client::Reply;
+use super::timing::{DEADLINE, Timing};
 
 /// A node alone, with files of its own, until it is dropped.
 #[derive(Debug)]
@@ -35,6 +34,7 @@ impl Server {
     }
 
     pub(crate) fn with_access(mut config: Config, access: SharedAuthStore) -> Self {
+        Timing::of_this_test().apply(&mut config);
         let (stop, stopping) = watch::channel(false);
         let (tell, started) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -57,7 +57,7 @@ impl Server {
     pub(crate) fn propose(&self, command: Command) -> Applied {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(self.handle.propose(command, PATIENCE)).expect("it happens")
+        runtime.block_on(self.handle.propose(command, DEADLINE)).expect("it happens")
     }
 
     /// A new connection.
@@ -75,7 +75,7 @@ impl Server {
     /// `GET` of something in JSON.
     pub(crate) fn json(&self, path: &str) -> serde_json::Value {
         let reply = self.ask("GET", path);
-        assert_eq!(reply.status(), 200, "{path}: {}", String::from_utf8_lossy(&reply.body));
+        assert_eq!(reply.status, 200, "{path}: {}", String::from_utf8_lossy(&reply.body));
         serde_json::from_slice(&reply.body).expect("JSON")
     }
 }
@@ -114,7 +114,7 @@ async fn run(
         resources,
         stopping.clone(),
     ));
-    while handle.view(Consistency::Linearizable, PATIENCE).await.is_err() {}
+    while handle.view(Consistency::Linearizable, DEADLINE).await.is_err() {}
     // The picture that probes show is published a little later.
     while !handle.status().caught_up {
         tokio::task::yield_now().await;
@@ -130,27 +130,6 @@ async fn run(
     node.stop().await.expect("an orderly end");
 }
 
-/// What came back.
-#[derive(Debug)]
-pub(crate) struct Reply {
-    /// `HTTP/1.1 200 OK`.
-    pub(crate) line: String,
-    /// In the order they came.
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Reply {
-    pub(crate) fn status(&self) -> u16 {
-        self.line.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status line")
-    }
-
-    /// By its name in lower case.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
-    }
-}
-
 /// One connection, without any idea of what may be sent over it.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -162,7 +141,7 @@ impl Connection {
     /// A new one.
     pub(crate) fn to(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("somebody listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("not zero");
+        stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
         stream.set_nodelay(true).expect("a socket");
         Self { stream, read: Vec::new() }
     }
@@ -180,7 +159,7 @@ impl Connection {
     /// The next response; `None`: the connection ended. `head`: it has no body.
     pub(crate) fn reply(&mut self, head: bool) -> Option<Reply> {
         let mut reply = self.head()?;
-        let bare = head || matches!(reply.status(), 100..200 | 204 | 304);
+        let bare = head || matches!(reply.status, 100..200 | 204 | 304);
         reply.body = match (reply.header("content-length"), reply.header("transfer-encoding")) {
             _ if bare => Vec::new(),
             (Some(length), None) => self.exactly(length.parse().expect("a length")),
@@ -234,7 +213,8 @@ impl Connection {
             let (name, value) = line.split_once(": ").expect("a header");
             (name.to_ascii_lowercase(), value.to_owned())
         };
-        Some(Reply { line, headers: lines.map(pair).collect(), body: Vec::new() })
+        let status = line.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
+        Some(Reply { line, status, headers: lines.map(pair).collect(), body: Vec::new() })
     }
 
     /// Waits for the end of the connection, which must come without another byte.

@@ -1,36 +1,36 @@
-//! Real `mmapd` processes in a temporary directory, and the smallest HTTP client that can ask
-//! them things.
+//! Real `mmapd` processes in a temporary directory.
 //!
 //! Nothing here sleeps for a fixed time: [`wait`] polls a condition until a deadline. Signals go
 //! to children of this process only, by their process id, and whatever runs is killed when its
 //! [`Node`] is dropped. When a test fails, the ends of all logs are printed.
-//!
-//! Left out: connection pools, redirects, TLS.
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions as Options, kill_process, waitid};
 #[cfg(target_os = "linux")]
 use rustix::process::{Resource, Rlimit, prlimit};
 use serde_json::Value as Json;
 use socket2::{Domain, Socket, Type};
 
-/// Long enough for a loaded machine, short enough for CI.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) use super::client::*;
+use super::pauses::Pauser;
+use super::timing::{DEADLINE, Timing, default_timeouts, if_within};
 
-/// Polls until `ask` answers; panics with `what` after [`PATIENCE`].
+const MMAPD: &str = env!("CARGO_BIN_EXE_mmapd");
+
+/// Polls until `ask` answers; panics with `what` after [`DEADLINE`].
 pub(crate) fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
-    wait_at_most(PATIENCE, what, ask)
+    wait_at_most(DEADLINE, what, ask)
 }
 
 /// Polls until `ask` answers; panics with `what` after `limit`.
@@ -47,6 +47,31 @@ pub(crate) fn wait_at_most<T>(
         assert!(start.elapsed() < limit, "waited {limit:?} in vain: {what}");
         pause();
     }
+}
+
+/// Waits until `count` has grown by `more`. The deadline restarts whenever it grows.
+pub(crate) fn wait_for_more(what: &str, more: u64, mut count: impl FnMut() -> u64) {
+    let mut last = count();
+    let goal = last + more;
+    while last < goal {
+        last = wait(what, || Some(count()).filter(|now| *now > last));
+    }
+}
+
+/// Polls for `span`. Returns `None` as soon as the machine is too slow for one poll per `interval`.
+pub(crate) fn poll_steadily(
+    span: Duration,
+    interval: Duration,
+    mut poll: impl FnMut(),
+) -> Option<()> {
+    let start = Instant::now();
+    while start.elapsed() < span {
+        if_within(interval, || {
+            pause();
+            poll();
+        })?;
+    }
+    Some(())
 }
 
 /// The nodes of a new cluster can be ready before the leader has raised the feature version.
@@ -71,12 +96,13 @@ pub(crate) fn stays(range: Duration, what: &str, mut holds: impl FnMut() -> bool
 }
 
 /// Serializes the tests that measure latency or memory under load. `.ci/run` selects them by name,
-/// and runs nothing beside them.
+/// and runs nothing beside them. Their nodes have the default timeouts.
 pub(crate) fn whole_machine() -> MutexGuard<'static, ()> {
     static MACHINE: Mutex<()> = Mutex::new(());
     let thread = std::thread::current();
     let test = thread.name().unwrap_or_default();
     assert!(test.contains("::measured_"), "the name of {test} must begin with measured_");
+    default_timeouts();
     MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -123,7 +149,13 @@ pub(crate) struct Node {
     args: Vec<String>,
     /// More variables of its environment.
     pub(crate) env: Vec<(String, OsString)>,
+    /// Options of `ulimit`.
+    limits: Option<String>,
+    timing: Timing,
     child: Option<Child>,
+    pauser: Mutex<Option<Pauser>>,
+    /// Whether the test has sent `SIGSTOP`.
+    is_frozen: AtomicBool,
 }
 
 impl Node {
@@ -132,16 +164,26 @@ impl Node {
         fs::create_dir_all(dir).expect("a directory for the node");
         let args = args.iter().map(|&arg| arg.to_owned()).collect();
         let addr = SocketAddr::from(([127, 0, 0, 1], port));
-        let program = env!("CARGO_BIN_EXE_mmapd").into();
-        let (dir, env) = (dir.to_owned(), Vec::new());
-        Self { id, port, dir, addr, space: None, program, args, env, child: None }
+        Self {
+            id,
+            port,
+            dir: dir.to_owned(),
+            addr,
+            space: None,
+            program: MMAPD.into(),
+            args,
+            env: Vec::new(),
+            limits: None,
+            timing: Timing::of_this_test(),
+            child: None,
+            pauser: Mutex::default(),
+            is_frozen: AtomicBool::default(),
+        }
     }
 
     /// Makes later starts of the node run `ulimit` with these options first.
     pub(crate) fn limit_files(&mut self, options: &str) {
-        let script = format!("ulimit {options} && exec \"$0\" \"$@\"");
-        let program = std::mem::replace(&mut self.program, "sh".into());
-        self.args.splice(..0, ["-c".to_owned(), script, program.display().to_string()]);
+        self.limits = Some(options.to_owned());
     }
 
     /// More lines for its own configuration file, below the one that all nodes share.
@@ -158,17 +200,9 @@ impl Node {
             let path = self.log_path();
             File::options().create(true).append(true).open(path).expect("a log file")
         };
-        let mut command = match &self.space {
-            None => Command::new(&self.program),
-            Some(space) => {
-                // It becomes the program, so the process id is the right one.
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", space]).arg(&self.program);
-                command
-            }
-        };
-        let child = command
-            .args(&self.args)
+        let words = self.command_line();
+        let child = Command::new(&words[0])
+            .args(&words[1..])
             .current_dir(&self.dir)
             .env_remove("PORT")
             .envs(self.env.iter().map(|(name, value)| (name, value)))
@@ -178,6 +212,45 @@ impl Node {
             .spawn()
             .expect("the binary starts");
         self.child = Some(child);
+        self.set_frozen(false);
+    }
+
+    /// The wrappers call `exec`, so the node keeps their process ID.
+    fn command_line(&self) -> Vec<OsString> {
+        let mut words: Vec<OsString> = Vec::new();
+        if let Some(space) = &self.space {
+            words.extend(["ip", "netns", "exec", space].map(Into::into));
+        }
+        if let Some(options) = &self.limits {
+            let script = format!("ulimit {options} && exec \"$0\" \"$@\"");
+            words.extend(["sh", "-c", &script].map(Into::into));
+        }
+        words.push(self.program.clone().into());
+        let mut args = self.args.iter().peekable();
+        let subcommand = args.next_if(|arg| !arg.starts_with('-'));
+        words.extend(subcommand.map(Into::into));
+        if self.program == Path::new(MMAPD) && subcommand.is_none_or(|it| it != "etcd") {
+            words.extend(["--config".into(), self.timing.config_file().into()]);
+        }
+        words.extend(args.map(Into::into));
+        words
+    }
+
+    /// The end of a random pause must not resume a node that the test has frozen.
+    fn set_frozen(&self, is_frozen: bool) {
+        self.stop_pauses();
+        self.is_frozen.store(is_frozen, Ordering::Relaxed);
+        if !is_frozen && self.timing == Timing::Long {
+            *self.pauser.lock().expect("no panic") = Pauser::start(self.process(), self.id);
+        }
+    }
+
+    fn stop_pauses(&self) {
+        self.pauser.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    fn process(&self) -> Pid {
+        Pid::from_child(self.child.as_ref().expect("started"))
     }
 
     /// Starts the process and waits until it serves.
@@ -197,6 +270,11 @@ impl Node {
 
     /// How it ended, if it did.
     pub(crate) fn exited(&mut self) -> Option<ExitStatus> {
+        let options = Options::EXITED | Options::NOWAIT | Options::NOHANG;
+        if let Ok(None) = waitid(WaitId::Pid(self.process()), options) {
+            return None;
+        }
+        self.stop_pauses();
         self.child.as_mut().expect("started").try_wait().expect("it is our child")
     }
 
@@ -212,23 +290,25 @@ impl Node {
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a child of ours");
+            self.stop_pauses();
             child.wait().expect("a child of ours");
         }
     }
 
     /// Sends a signal, as [`send_signal`] does.
     pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("started");
-        send_signal(Pid::from_child(child), signal);
+        if signal == Signal::STOP || signal == Signal::CONT {
+            self.set_frozen(signal == Signal::STOP);
+        }
+        send_signal(self.process(), signal);
     }
 
     /// From now on the process has no more than so much of a resource: `Resource::Fsize` is the
     /// size of each file, `Resource::Data` the memory that no file holds.
     #[cfg(target_os = "linux")]
     pub(crate) fn limit(&self, resource: Resource, most: u64) {
-        let child = self.child.as_ref().expect("started");
         let limit = Rlimit { current: Some(most), maximum: None };
-        prlimit(Some(Pid::from_child(child)), resource, limit).expect("a child of ours");
+        prlimit(Some(self.process()), resource, limit).expect("a child of ours");
     }
 
     /// The id of its process.
@@ -256,6 +336,9 @@ impl Node {
 
     /// `/v1/status`, if it answers.
     pub(crate) fn status(&self) -> Option<Json> {
+        if self.is_frozen.load(Ordering::Relaxed) {
+            return None;
+        }
         let reply = self.client().get("/v1/status").ok()?;
         (reply.status == 200).then(|| reply.json())
     }
@@ -287,6 +370,11 @@ impl Node {
 
     fn log_path(&self) -> PathBuf {
         self.dir.join("stderr.log")
+    }
+
+    pub(crate) fn assert_no_panic(&self) {
+        let log = fs::read_to_string(self.log_path()).expect("a log");
+        assert!(!log.contains("panicked"), "{log}");
     }
 
     /// The last lines it wrote.
@@ -397,7 +485,7 @@ impl Cluster {
     /// Waits until all nodes have applied the same, and answers that index. A status is a picture
     /// that may be some ticks old, so several in a row have to agree.
     pub(crate) fn settle(&self) -> u64 {
-        self.settle_within(PATIENCE)
+        self.settle_within(DEADLINE)
     }
 
     pub(crate) fn settle_within(&self, limit: Duration) -> u64 {
@@ -444,228 +532,6 @@ fn config(id: u64, addr: SocketAddr, addrs: &[SocketAddr]) -> String {
     text
 }
 
-/// What came back.
-#[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Reply {
-    /// A header by its name in lower case.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
-    }
-
-    /// The revision in the `ETag`.
-    pub(crate) fn revision(&self) -> Option<u64> {
-        self.header("etag")?.trim_matches('"').parse().ok()
-    }
-
-    /// The body as JSON; null if it is none.
-    pub(crate) fn json(&self) -> Json {
-        serde_json::from_slice(&self.body).unwrap_or_default()
-    }
-
-    /// The body as text.
-    pub(crate) fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).into_owned()
-    }
-}
-
-/// A request that got no answer.
-#[derive(Debug)]
-pub(crate) enum Silence {
-    /// It was never sent.
-    Refused(io::Error),
-    /// Sent, at least in part.
-    Lost(io::Error),
-}
-
-/// One connection, kept open, opened again after a failure.
-#[derive(Debug)]
-pub(crate) struct Client {
-    addr: SocketAddr,
-    source: Option<Ipv4Addr>,
-    timeout: Duration,
-    stream: Option<BufReader<TcpStream>>,
-}
-
-impl Client {
-    /// To a port on this machine.
-    pub(crate) fn new(port: u16) -> Self {
-        Self::to(SocketAddr::from(([127, 0, 0, 1], port)))
-    }
-
-    /// To any address.
-    pub(crate) fn to(addr: SocketAddr) -> Self {
-        Self { addr, source: None, timeout: Duration::from_secs(5), stream: None }
-    }
-
-    /// Connects from this address, so that the node takes it for another client.
-    pub(crate) fn with_source(mut self, source: Ipv4Addr) -> Self {
-        self.source = Some(source);
-        self
-    }
-
-    /// How long to wait for bytes.
-    pub(crate) fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// `GET`.
-    pub(crate) fn get(&mut self, path: &str) -> Result<Reply, Silence> {
-        self.ask("GET", path, &[], b"")
-    }
-
-    /// `PUT /v1/keys/{key}`.
-    pub(crate) fn put(&mut self, key: &str, value: impl AsRef<[u8]>) -> Result<Reply, Silence> {
-        self.ask("PUT", &format!("/v1/keys/{key}"), &[], value.as_ref())
-    }
-
-    /// `GET /v1/keys/{key}`.
-    pub(crate) fn read(&mut self, key: &str) -> Result<Reply, Silence> {
-        self.get(&format!("/v1/keys/{key}"))
-    }
-
-    /// `DELETE /v1/keys/{key}`.
-    pub(crate) fn delete(&mut self, key: &str) -> Result<Reply, Silence> {
-        self.ask("DELETE", &format!("/v1/keys/{key}"), &[], b"")
-    }
-
-    /// Every key with a prefix, page by page.
-    pub(crate) fn list(&mut self, prefix: &str) -> Result<Vec<String>, Silence> {
-        let mut keys = Vec::new();
-        let mut cursor = String::new();
-        loop {
-            let path = format!("/v1/keys?prefix={prefix}&keys_only=true&limit=500{cursor}");
-            let reply = self.get(&path)?;
-            assert_eq!(reply.status, 200, "{path}: {}", reply.text());
-            let page = reply.json();
-            for item in page["items"].as_array().expect("a listing has items") {
-                keys.push(item["key"].as_str().expect("a readable key").to_owned());
-            }
-            match page["next"].as_str() {
-                Some(next) if page["more"] == true => cursor = format!("&cursor={next}"),
-                _ => return Ok(keys),
-            }
-        }
-    }
-
-    /// Any request.
-    pub(crate) fn ask(
-        &mut self,
-        method: &str,
-        path: &str,
-        headers: &[(&str, &str)],
-        body: &[u8],
-    ) -> Result<Reply, Silence> {
-        self.send(method, path, headers, body)?;
-        self.receive()
-    }
-
-    /// The first half of [`Client::ask`].
-    pub(crate) fn send(
-        &mut self,
-        method: &str,
-        path: &str,
-        headers: &[(&str, &str)],
-        body: &[u8],
-    ) -> Result<(), Silence> {
-        let mut text = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n", self.addr);
-        for (name, value) in headers {
-            write!(text, "{name}: {value}\r\n").expect("a string grows");
-        }
-        if method != "GET" {
-            write!(text, "Content-Length: {}\r\n", body.len()).expect("a string grows");
-        }
-        text.push_str("\r\n");
-        let mut bytes = text.into_bytes();
-        bytes.extend_from_slice(body);
-        let mut stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => BufReader::new(self.connect().map_err(Silence::Refused)?),
-        };
-        stream.get_mut().write_all(&bytes).map_err(Silence::Lost)?;
-        self.stream = Some(stream);
-        Ok(())
-    }
-
-    /// Closes the sending side of the connection, after [`Client::send`].
-    pub(crate) fn half_close(&self) {
-        let stream = self.stream.as_ref().expect("something was sent");
-        stream.get_ref().shutdown(std::net::Shutdown::Write).expect("an open connection");
-    }
-
-    /// The second half of [`Client::ask`].
-    pub(crate) fn receive(&mut self) -> Result<Reply, Silence> {
-        let mut stream = self.stream.take().expect("something was sent");
-        let reply = receive(&mut stream).map_err(Silence::Lost)?;
-        if reply.header("connection") != Some("close") {
-            self.stream = Some(stream);
-        }
-        Ok(reply)
-    }
-
-    fn connect(&self) -> io::Result<TcpStream> {
-        let stream = match self.source {
-            None => TcpStream::connect_timeout(&self.addr, self.timeout)?,
-            Some(source) => {
-                let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-                socket.bind(&SocketAddr::from((source, 0)).into())?;
-                socket.connect_timeout(&self.addr.into(), self.timeout)?;
-                socket.into()
-            }
-        };
-        stream.set_read_timeout(Some(self.timeout))?;
-        stream.set_write_timeout(Some(self.timeout))?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
-    }
-}
-
-fn receive(stream: &mut impl BufRead) -> io::Result<Reply> {
-    let bad = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_owned());
-    let first = line(stream)?;
-    let status = first.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| bad(&first))?;
-    let mut headers = Vec::new();
-    loop {
-        let text = line(stream)?;
-        let Some((name, value)) = text.split_once(':') else { break };
-        headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
-    }
-    let mut reply = Reply { status, headers, body: Vec::new() };
-    if reply.header("transfer-encoding") == Some("chunked") {
-        loop {
-            let size = line(stream)?;
-            let size = u64::from_str_radix(&size, 16).map_err(|_| bad(&size))?;
-            stream.take(size).read_to_end(&mut reply.body)?;
-            line(stream)?;
-            if size == 0 {
-                break;
-            }
-        }
-    } else if let Some(length) = reply.header("content-length") {
-        let length: u64 = length.parse().map_err(|_| bad("content-length"))?;
-        let got = stream.take(length).read_to_end(&mut reply.body)?;
-        if u64::try_from(got).ok() != Some(length) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(reply)
-}
-
-fn line(stream: &mut impl BufRead) -> io::Result<String> {
-    let mut text = String::new();
-    if stream.read_line(&mut text)? == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(text.trim_end().to_owned())
-}
-
 /// A number of `/metrics`.
 pub(crate) fn metric(addr: SocketAddr, name: &str) -> Option<f64> {
     let text = Client::to(addr).get("/metrics").ok()?.text();
@@ -675,7 +541,6 @@ pub(crate) fn metric(addr: SocketAddr, name: &str) -> Option<f64> {
 /// Sends a signal to a child. After `SIGSTOP`, waits until the child has stopped or exited: its
 /// threads keep running until one of them has been scheduled to handle the signal.
 pub(crate) fn send_signal(child: Pid, signal: Signal) {
-    use rustix::process::{WaitId, WaitIdOptions as Options, waitid};
     kill_process(child, signal).expect("a child of ours");
     if signal == Signal::STOP {
         let options = Options::STOPPED | Options::EXITED | Options::NOWAIT | Options::NOHANG;

@@ -6,20 +6,22 @@ use std::time::Duration;
 use client::{Client, Error, LockOptions, Outcome};
 use tokio::task::JoinSet;
 
-use super::proxy::{Backend, Proxy};
 use super::{HOUR, alone, run, seconds};
 use crate::support::process::Cluster;
+use crate::support::proxy::{Backend, Held, Proxy};
+use crate::support::timing::no_pauses;
 use crate::tls::{Authority, secure};
 
 #[test]
 fn burst_of_reads_over_tls_uses_few_connections_and_loses_no_lock() -> Result<(), Error> {
+    no_pauses();
     let authority = Authority::new("CA");
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];
     secure(node, &authority);
     node.spawn();
     run(async {
-        let proxy = Proxy::start(node.addr).await;
+        let proxy = Proxy::start(node.addr);
         let client = Client::builder([format!("https://{}", proxy.address)]);
         let client = client.authority(authority.pem().as_bytes())?.build()?;
         client.put("key", "value").await?;
@@ -67,8 +69,8 @@ fn locks_streams_and_long_polls_bypass_a_full_queue() -> Result<(), Error> {
 fn outage_fails_the_whole_queue_and_a_timeout_reports_the_outcome() -> Result<(), Error> {
     let (server, _) = alone();
     run(async {
-        let proxy = Proxy::start(server.address).await;
-        proxy.switch(Backend::Hung);
+        let proxy = Proxy::start(server.address);
+        proxy.hold(Held::Everything);
         let short = Duration::from_millis(100);
         let builder = Client::builder([proxy.url()]);
         let client = builder.clone().max_connections(1).timeout(short).deadline(short).build()?;
@@ -87,12 +89,12 @@ fn outage_fails_the_whole_queue_and_a_timeout_reports_the_outcome() -> Result<()
 fn cache_leaves_a_node_that_another_request_finds_hung() -> Result<(), Error> {
     let (server, writer) = alone();
     run(async {
-        let proxy = Proxy::start(server.address).await;
+        let proxy = Proxy::start(server.address);
         let client = Client::builder([proxy.url(), format!("http://{}", server.address)]);
         let client = client.timeout(seconds(1)).idle_timeout(HOUR).build()?;
         let cache = client.cache("").await?;
         cache.wait_for(writer.put("key", "1").await?.revision).await;
-        proxy.switch(Backend::Hung);
+        proxy.hold(Held::Everything);
         cache.wait_for(client.put("key", "2").await?.revision).await;
         Ok(())
     })
@@ -102,7 +104,7 @@ fn cache_leaves_a_node_that_another_request_finds_hung() -> Result<(), Error> {
 fn proxy_errors_are_retried_only_at_an_endpoint_that_has_worked() -> Result<(), Error> {
     let (server, _) = alone();
     run(async {
-        let proxy = Proxy::start(server.address).await;
+        let proxy = Proxy::start(server.address);
         let client = Client::builder([proxy.url()]).deadline(HOUR).build()?;
         let mut watch = client.watch().start().await?;
         for status in [404, 403, 405] {

@@ -1,19 +1,25 @@
 //! A guard notices that somebody else has released its lock.
 
+use std::time::Duration;
+
 use client::{Client, Error, LockOptions};
 
 use super::{HOUR, refused, run, seconds};
 use crate::auth::guarded;
+use crate::support::timing::{if_within, repeat_if_too_slow};
 
 #[test]
 fn eviction_is_noticed_with_every_kind_of_lease_and_only_the_lock_permission() -> Result<(), Error>
 {
+    repeat_if_too_slow(seconds(5), |ttl| if_within(ttl * 3 / 4, || evict(ttl)))
+}
+
+fn evict(ttl: Duration) -> Result<(), Error> {
     let server = guarded();
     let builder = Client::builder([format!("http://{}", server.address)]);
     let admin = builder.clone().token("admin-token").build()?.scoped("jobs/");
     let client = builder.token("worker-token").build()?.scoped("jobs/");
     run(async {
-        let ttl = seconds(5);
         let options = |lease| LockOptions { ttl: Some(ttl), lease, ..LockOptions::default() };
         let session = client.session(ttl).await?;
         let kept = client.hold("kept", &options(Some(session.lease()))).await?;

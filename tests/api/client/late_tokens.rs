@@ -1,12 +1,14 @@
 //! Waiting requests continue when their token is replaced only after it has expired.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::accounts::NewToken;
 use client::{Client, Error, LockOptions};
 
 use super::{alone, refused, run, seconds};
+use crate::support::timing::repeat_if_too_slow;
 
 /// After a rejection, a client looks for a new token at once. This one finds it only at its next
 /// attempt.
@@ -36,6 +38,19 @@ async fn waiting_ticket(client: &Client) -> Result<u64, Error> {
 
 #[test]
 fn watches_polls_and_waiters_outlast_late_tokens_but_not_a_revoked_one() -> Result<(), Error> {
+    repeat_if_too_slow(Duration::from_millis(300), |overlap| {
+        let rotating_since = Cell::new(None);
+        let outcome = rotate_then_revoke(overlap, &rotating_since);
+        rotating_since.get().is_none_or(|since| since.elapsed() < overlap / 2).then_some(outcome)
+    })
+}
+
+/// A rotation must take effect within its overlap, or the old secret counts as revoked. A slower
+/// one ends the scenario, and leaves `rotating_since` set.
+fn rotate_then_revoke(
+    overlap: Duration,
+    rotating_since: &Cell<Option<Instant>>,
+) -> Result<(), Error> {
     let (server, open) = alone();
     let url = format!("http://{}", server.address);
     let root = |name: &str| NewToken {
@@ -59,9 +74,10 @@ fn watches_polls_and_waiters_outlast_late_tokens_but_not_a_revoked_one() -> Resu
         let rotate = async {
             let ticket = waiting_ticket(&admin).await?;
             for _ in 0..3 {
-                // Without an overlap, the old secret counts as revoked.
-                let overlap = Some(Duration::from_millis(300));
-                let new = admin.rotate_token("app", None, overlap).await?.token.0;
+                rotating_since.set(Some(Instant::now()));
+                let hurried = admin.with_timeout(overlap / 2);
+                let new = hurried.rotate_token("app", None, Some(overlap)).await?.token.0;
+                rotating_since.set(None);
                 let old = token.lock().expect("a token").clone();
                 let expiring = Client::builder([&url]).token(old).build()?;
                 refused(expiring.changed("polled", known, wait).await, "unauthenticated");

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use client::{Client, Cmp, Compare, Error, If, LockOptions, Op};
 
-use super::proxy::{Backend, Proxy};
 use super::{HOUR, refused, run, seconds};
 use crate::support::process::{Node, free_port};
+use crate::support::proxy::{Backend, Proxy};
 
 fn node(dir: &tempfile::TempDir, name: &str) -> (Node, Client) {
     let port = free_port();
@@ -23,7 +23,7 @@ fn unrelated_cluster_rejects_revisions_leases_and_fences() -> Result<(), Error> 
     old.start();
     new.start();
     run(async {
-        let proxy = Proxy::start(old.addr).await;
+        let proxy = Proxy::start(old.addr);
         let client = proxy.client();
         // Both clusters issue the same numbers.
         let fill = async |client: &Client, value: &'static str| {
@@ -95,7 +95,7 @@ fn client_follows_a_restore_and_does_not_return_to_the_predecessor() -> Result<(
     assert!(restored.status.success(), "{restored:?}");
     new.start();
     run(async {
-        let proxy = Proxy::start(old.addr).await;
+        let proxy = Proxy::start(old.addr);
         let client = Client::builder([proxy.url()]).attempts(4).build()?;
         let cache = client.cache("").await?;
         let read = client.get("key").await?.expect("the key");

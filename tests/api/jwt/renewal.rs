@@ -1,5 +1,7 @@
 //! What continues when a client replaces its token.
 
+use std::time::Duration;
+
 use etcd::messages::{WatchRequest, WatchResponse};
 use mmapd::config::Config;
 use serde_json::{Value, json};
@@ -9,10 +11,15 @@ use crate::accounts::{Caller, watch};
 use crate::support::etcd::{Http2, gateway, message};
 use crate::support::http::Server;
 use crate::support::jwt::{now, token};
-use crate::support::process::{Client, PATIENCE};
+use crate::support::process::{Client, wait_at_most};
+use crate::support::timing::{if_within, repeat_if_too_slow};
 
 #[test]
 fn requests_end_with_their_token_and_continue_with_the_next() {
+    repeat_if_too_slow(Duration::from_secs(3), outlast_a_token);
+}
+
+fn outlast_a_token(lifetime: Duration) -> Option<()> {
     let server = Server::start(Config::default());
     let admin = with_binding(&server);
     let held = admin.ok("POST /v1/locks/app/lock", json!({"ttl": "1h"}));
@@ -20,7 +27,7 @@ fn requests_end_with_their_token_and_continue_with_the_next() {
         let bearer = format!("Bearer {token}");
         let mut headers = vec![("Authorization", &*bearer)];
         headers.extend(idempotency_key.map(|key| ("Idempotency-Key", key)));
-        let mut client = Client::to(server.address).with_timeout(PATIENCE);
+        let mut client = Client::to(server.address);
         client
             .send("POST", "/v1/locks/app/lock", &headers, br#"{"ttl":"1h","wait":"50s"}"#)
             .unwrap();
@@ -28,15 +35,20 @@ fn requests_end_with_their_token_and_continue_with_the_next() {
     };
     let mut grpc = Http2::to(server.address);
 
-    // The allowed clock skew is 60 s.
-    let short = token(json!({"exp": now() - 54}));
-    let mut events = watch(&server, &short);
-    grpc.headers.push(("token", short.clone()));
-    let mut stream = grpc.stream("Watch/Watch").unwrap();
-    stream.send(&message::<WatchRequest>(json!({"create_request": {"key": "app/a"}})));
-    assert!(!stream.next::<WatchResponse>().unwrap().canceled);
-    let waiters = [None, Some("once")].map(|key| begin_lock(&short, key));
-    Caller(&server, short.clone()).ok("POST /v1/leases", json!({"id": 7, "ttl": "1h"}));
+    let (short, mut events, mut stream, waiters) = if_within(lifetime, || {
+        // The allowed clock skew is 60 s, and `now` rounds down.
+        let short = token(json!({"exp": now() - 59 + lifetime.as_secs()}));
+        let events = watch(&server, &short);
+        grpc.headers.push(("token", short.clone()));
+        let mut stream = grpc.stream("Watch/Watch").unwrap();
+        stream.send(&message::<WatchRequest>(json!({"create_request": {"key": "app/a"}})));
+        assert!(!stream.next::<WatchResponse>().unwrap().canceled);
+        let waiters = [None, Some("once")].map(|key| begin_lock(&short, key));
+        Caller(&server, short.clone()).ok("POST /v1/leases", json!({"id": 7, "ttl": "1h"}));
+        let queue = || admin.ok("GET /v1/locks/app/lock", Value::Null)["queue"].clone();
+        wait_at_most(lifetime, "both wait for the lock", || (queue() == 2).then_some(()));
+        (short, events, stream, waiters)
+    })?;
 
     assert!(events.rest_of_chunks().contains("event: denied"));
     let ending = stream.next::<WatchResponse>().unwrap_err();
@@ -51,6 +63,7 @@ fn requests_end_with_their_token_and_continue_with_the_next() {
     let mut retry = begin_lock(&next.1, Some("once"));
     admin.ok(&format!("DELETE /v1/locks/app/lock?token={}", held["token"]), Value::Null);
     assert_eq!(retry.receive().unwrap().status, 200);
+    Some(())
 }
 
 #[test]

@@ -2,8 +2,7 @@
 //!
 //! What is answered has to be the same, byte for byte, as from a node alone, so the cluster
 //! begins as one does: the first election succeeds, in term 1, and its leader's own entry is
-//! the only one in the log. Elections that are split are no fault; then another cluster is made.
-//! Node 1 follows, but where leases forbid to give nodes different patience: there whichever.
+//! the only one in the log. If that election times out, another cluster is started.
 
 use std::net::SocketAddr;
 
@@ -14,55 +13,57 @@ use store::disk::LinuxDisk;
 
 use crate::support::process::{Cluster, wait};
 
-/// A split vote is rare; so many in a row are none.
 const TRIES: usize = 10;
+const FOLLOWER: usize = 0;
+const LEADER: usize = 1;
+/// The heartbeat interval also determines when a node first campaigns.
+const NO_CAMPAIGNS: &str = "raft.heartbeat = '1m'\nraft.election_timeout = '5m'";
 
 /// Three nodes, one of which leads for as long as the transcript lasts.
 #[derive(Debug)]
 pub(crate) struct Follower {
     cluster: Cluster,
-    leader: usize,
-    follower: usize,
 }
 
 impl Follower {
     /// Starts a cluster with these settings.
     pub(crate) fn start(settings: &str) -> Self {
+        let (own, shared): (Vec<&str>, Vec<&str>) = settings.lines().partition(is_for_follower);
         for _ in 0..TRIES {
-            let mut cluster = Cluster::new(3, settings);
+            // The scripts call every node by this name.
+            let mut cluster = Cluster::new(3, &format!("http.hosts = 'x'\n{}", shared.join("\n")));
             settle_lives(&cluster);
-            for (at, node) in cluster.nodes.iter().enumerate() {
-                // The scripts call every node by this name.
-                node.tune("\n[http]\nhosts = \"x\"\n");
-                node.tune(&patience(at, settings));
+            for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != LEADER) {
+                let own = if at == FOLLOWER { own.join("\n") } else { String::new() };
+                let path = node.dir.join("node.toml");
+                let tables = std::fs::read_to_string(&path).expect("a file");
+                std::fs::write(path, format!("{NO_CAMPAIGNS}\n{own}\n{tables}")).expect("a file");
             }
             cluster.start_all();
-            let (leader, term) = cluster.leader_after(0);
-            let follower = usize::from(leader == 0);
-            if (term, cluster.settle()) == (1, 1) {
-                return Self { cluster, leader, follower };
+            if (cluster.leader_after(0), cluster.settle()) == ((LEADER, 1), 1) {
+                return Self { cluster };
             }
         }
         panic!("the first election failed {TRIES} times");
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.cluster.nodes[self.follower].addr
+        self.cluster.nodes[FOLLOWER].addr
     }
 
     /// Where the leader says that it is reached.
     pub(crate) fn leader_url(&self) -> String {
-        format!("http://{}", self.cluster.nodes[self.leader].addr)
+        format!("http://{}", self.cluster.nodes[LEADER].addr)
     }
 
     /// The id of the node that is asked.
     pub(crate) fn id(&self) -> u64 {
-        self.cluster.nodes[self.follower].id
+        self.cluster.nodes[FOLLOWER].id
     }
 
     /// The process that is asked.
     pub(crate) fn pid(&self) -> u32 {
-        self.cluster.nodes[self.follower].pid()
+        self.cluster.nodes[FOLLOWER].pid()
     }
 
     /// Waits until the follower has applied all that the leader has, which only a read that
@@ -70,14 +71,14 @@ impl Follower {
     pub(crate) fn catch_up(&self) {
         let applied = |at: usize| self.cluster.nodes[at].number("applied_index");
         wait("the follower catches up", || {
-            let goal = applied(self.leader)?;
-            (applied(self.follower)? >= goal).then_some(())
+            let goal = applied(LEADER)?;
+            (applied(FOLLOWER)? >= goal).then_some(())
         });
     }
 
     /// Who led at the beginning has to lead still, or the transcript shows something else.
     pub(crate) fn end(&self) {
-        assert_eq!(self.cluster.leader_after(0), (self.leader, 1), "leadership moved");
+        assert_eq!(self.cluster.leader_after(0), (LEADER, 1), "leadership moved");
     }
 }
 
@@ -96,16 +97,7 @@ fn settle_lives(cluster: &Cluster) {
     }
 }
 
-/// The second node campaigns soon, and the others as good as never: nobody disturbs it, however
-/// slow the machine is.
-fn patience(at: usize, settings: &str) -> String {
-    // Within its own time-out a voter promises a lease, also from its start on.
-    let timeout = if settings.contains("raft.lease") {
-        "1s"
-    } else if at == 1 {
-        "750ms"
-    } else {
-        "1m"
-    };
-    format!("\n[raft]\nelection_timeout = \"{timeout}\"\n")
+/// Timers and leases apply only to the node under test. The other settings apply to all.
+fn is_for_follower(setting: &&str) -> bool {
+    setting.starts_with("http.") || setting.starts_with("raft.")
 }

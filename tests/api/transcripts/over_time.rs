@@ -61,14 +61,14 @@ fn a_poll_is_answered_by_what_it_waits_for_and_leaves_room_meanwhile() {
     wait("a poll that is let in", || {
         let known = tag(&put(&server, "a", "before"));
         let waiting = poll(&server, &known);
-        wait("room for others", || put(&server, "other", "x").status() != 429);
+        wait("room for others", || put(&server, "other", "x").status != 429);
         let written = put(&server, "a", "after");
-        assert_eq!(written.status(), 200);
+        assert_eq!(written.status, 200);
         let reply = answer(waiting);
-        if reply.status() == 429 {
+        if reply.status == 429 {
             return false;
         }
-        assert_eq!((reply.status(), &reply.body[..]), (200, &b"after"[..]));
+        assert_eq!((reply.status, &reply.body[..]), (200, &b"after"[..]));
         assert_eq!(tag(&reply), tag(&written));
         assert_eq!(reply.header("preference-applied"), Some("wait=25"));
         true
@@ -80,18 +80,18 @@ fn a_poll_for_a_missing_key_waits_only_with_the_tag_of_its_404() {
     let server = Server::start(Config::default());
     assert_eq!(server.ask("GET", "/v1/keys/a").header("etag"), None);
     let first = answer(poll(&server, "\"0\""));
-    assert_eq!(first.status(), 404);
+    assert_eq!(first.status, 404);
     let absent = tag(&first);
     let polls = [poll(&server, &absent), poll(&server, &format!("\"7\", W/{absent}"))];
     // A later poll expires, so the earlier ones are waiting by then.
     let head = format!("GET /v1/keys/a HTTP/1.1\r\nIf-None-Match: {absent}\r\nPrefer: wait=1\r\n");
     let expired = ask(&mut server.connect(), &head, "");
-    assert_eq!((expired.status(), tag(&expired)), (404, absent.clone()));
+    assert_eq!((expired.status, tag(&expired)), (404, absent.clone()));
     put(&server, "other", "x");
     let written = put(&server, "a", "created");
     for waiting in polls.into_iter().chain([poll(&server, &absent)]) {
         let reply = answer(waiting);
-        assert_eq!((reply.status(), &reply.body[..]), (200, &b"created"[..]));
+        assert_eq!((reply.status, &reply.body[..]), (200, &b"created"[..]));
         assert_eq!(tag(&reply), tag(&written));
     }
 }
@@ -108,7 +108,7 @@ fn every_method_names_a_weak_tag_in_if_match() {
             );
             let body = if method.starts_with('P') { r#"{"ttl":"1h"}"# } else { "" };
             let reply = ask(&mut server.connect(), &head, body);
-            assert_eq!((reply.status(), tag(&reply)), (412, known.clone()), "{method}");
+            assert_eq!((reply.status, tag(&reply)), (412, known.clone()), "{method}");
             let detail = parsed(&reply)["detail"].to_string();
             assert_eq!(detail.contains("weak ETag"), is_weak, "{method}: {detail}");
         }
@@ -120,10 +120,10 @@ fn a_poll_ends_when_the_key_is_gone() {
     let server = Server::start(Config::default());
     let known = tag(&put(&server, "a", "x"));
     let polls: Vec<Connection> = (0..20).map(|_| poll(&server, &known)).collect();
-    assert_eq!(server.ask("DELETE", "/v1/keys/a").status(), 200);
+    assert_eq!(server.ask("DELETE", "/v1/keys/a").status, 200);
     for waiting in polls {
         let reply = answer(waiting);
-        assert_eq!(reply.status(), 404);
+        assert_eq!(reply.status, 404);
         assert_eq!(parsed(&reply)["code"], "not-found");
     }
 }
@@ -135,7 +135,7 @@ fn a_poll_ends_when_the_node_drains() {
     let waiting = poll(&server, &known);
     run(server.handle.drain());
     let reply = answer(waiting);
-    assert_eq!(reply.status(), 503);
+    assert_eq!(reply.status, 503);
     assert_eq!(parsed(&reply)["code"], "draining");
     assert_eq!(reply.header("retry-after"), Some("1"));
 }
@@ -148,7 +148,7 @@ fn a_key_ends_when_its_time_is_over_and_the_history_says_why() {
     let written = put(&server, "a?ttl=50ms", "x");
     assert_eq!(parsed(&written)["ttl"], "50ms");
     let known = tag(&written);
-    assert_eq!(answer(poll(&server, &known)).status(), 404);
+    assert_eq!(answer(poll(&server, &known)).status, 404);
     let past = server.json("/v1/history/a");
     let revision = parsed(&written)["revision"].clone();
     let items = past["items"].as_array().expect("a list");
@@ -229,7 +229,7 @@ fn what_is_forgotten_is_gone() {
     assert_eq!((&past["items"][0]["value"], &past["more"]), (&json!("four"), &json!(false)));
     for path in [format!("/v1/history/a?before={oldest}"), format!("/v1/keys/a?revision={first}")] {
         let reply = server.ask("GET", &path);
-        assert_eq!(reply.status(), 410, "{path}");
+        assert_eq!(reply.status, 410, "{path}");
         let problem = parsed(&reply);
         assert_eq!(problem["code"], "compacted");
         assert_eq!(&problem["oldest_revision"], oldest);

@@ -22,6 +22,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Instant;
 
 use mmapd::config::Config;
 
@@ -74,7 +75,13 @@ impl Stage {
 
 /// Runs a script and answers it with the answers as they are now.
 fn run(script: &str, stage: Stage) -> String {
-    let mut player = Player { stage, connection: None, next: String::new(), out: String::new() };
+    let mut player = Player {
+        stage,
+        connection: None,
+        next: String::new(),
+        out: String::new(),
+        started: Instant::now(),
+    };
     let mut lines = script.lines().peekable();
     while let Some(line) = lines.next() {
         if line.starts_with('<') || line == "(closed)" {
@@ -191,6 +198,7 @@ struct Player {
     connection: Option<Connection>,
     next: String,
     out: String,
+    started: Instant,
 }
 
 impl Player {
@@ -204,13 +212,35 @@ impl Player {
         let head = block[0].starts_with("HEAD ");
         let mut connection = self.connection.take().unwrap_or_else(|| self.connect());
         connection.send(&bytes);
-        let reply = connection.reply(head).expect("an answer");
+        let mut reply = connection.reply(head).expect("an answer");
+        self.restore_lease_times(&mut reply);
         self.show(&reply);
         if reply.header("connection") == Some("close") {
             connection.end();
             self.out.push_str("(closed)\n");
         } else {
             self.connection = Some(connection);
+        }
+    }
+
+    /// Checks that no lease has lost more time than the script has taken, and shows its whole TTL.
+    fn restore_lease_times(&self, reply: &mut Reply) {
+        let text = reply.text();
+        let mut parts: Vec<&str> = text.split('"').collect();
+        for at in 4..parts.len().saturating_sub(2) {
+            if [parts[at - 4], parts[at]] != ["ttl", "left"] {
+                continue;
+            }
+            let [ttl, left] =
+                [at - 2, at + 2].map(|at| settings::parse_duration(parts[at]).expect("a duration"));
+            assert!(
+                left <= ttl && (ttl - left).as_secs() <= self.started.elapsed().as_secs() + 1,
+                "{text}"
+            );
+            parts[at + 2] = parts[at - 2];
+            reply.body = parts.join("\"").into_bytes();
+            let length = reply.headers.iter_mut().find(|(name, _)| name == "content-length");
+            length.expect("a length").1 = reply.body.len().to_string();
         }
     }
 
@@ -276,7 +306,7 @@ impl Player {
         let usual = ["date", "cross-origin-resource-policy", "mmapd-cluster"];
         let headers = reply.headers.iter().filter(|(name, _)| !usual.contains(&name.as_str()));
         // A problem has the id within, and a lock its age.
-        let length_varies = (id != "\0" && reply.status() >= 400)
+        let length_varies = (id != "\0" && reply.status >= 400)
             || String::from_utf8_lossy(&reply.body).contains("\"held_for\"");
         for (name, value) in headers {
             let fixed = !(name == "content-length" && length_varies);

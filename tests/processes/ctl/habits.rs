@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::authors::on_terminal;
-use super::support::process::{Cluster, wait};
+use super::support::process::{Cluster, wait, whole_machine};
 use super::{Ctl, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
 
 const PROGRAMS: [&str; 2] = [env!("CARGO_BIN_EXE_mmapctl"), env!("CARGO_BIN_EXE_mmapd")];
@@ -90,7 +90,8 @@ fn an_empty_value_is_written_only_if_it_was_meant() {
 }
 
 #[test]
-fn without_a_server_the_answer_says_what_to_do() {
+fn measured_without_a_server_the_error_comes_soon_and_says_what_to_do() {
+    let _machine = whole_machine();
     let (_socket, url) = nobody();
     for program in PROGRAMS {
         let since = Instant::now();
@@ -120,7 +121,8 @@ fn one_program_is_enough_for_a_playground() {
 
 /// Only the leader hears all others. Without one, each node asks them for their votes.
 #[test]
-fn a_dead_member_is_seen_from_any_node() {
+fn measured_dead_member_is_seen_from_any_node() {
+    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (dead, last) = ((leader + 1) % 3, (leader + 2) % 3);

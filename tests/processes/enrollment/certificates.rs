@@ -7,19 +7,8 @@ use client::Client;
 use rustix::process::Signal;
 
 use super::site::Site;
-use crate::support::process::{PATIENCE, pause, wait, wait_at_most};
-
-/// A loaded machine must not cause elections, because the load does not retry.
-fn calm_site(size: usize, options: &str) -> Site {
-    let mut site = Site::new();
-    site.ok(r#"printf '[raft]\nelection_timeout = "5s"' >calm.toml"#);
-    site.start(0, &format!("init --config ../calm.toml {options}"));
-    for (machine, token) in (1..size).zip(site.printed(0, "mmapd-join-")) {
-        site.start(machine, &format!("join {token} --config ../calm.toml"));
-    }
-    site.login(0);
-    site
-}
+use crate::support::process::{pause, wait, wait_at_most};
+use crate::support::timing::DEADLINE;
 
 /// Runs `work` during writes through every node, on old and new connections. None may fail.
 fn under_load(site: &Site, work: impl FnOnce()) {
@@ -35,7 +24,7 @@ fn under_load(site: &Site, work: impl FnOnce()) {
                 let builder = Client::builder([format!("https://{address}")])
                     .token(token)
                     .attempts(1)
-                    .timeout(PATIENCE);
+                    .timeout(DEADLINE);
                 let builder = builder.authority(ca.as_bytes()).expect("a CA");
                 let connect = || builder.clone().build().expect("a client");
                 let (runtime, old) =
@@ -57,16 +46,16 @@ fn under_load(site: &Site, work: impl FnOnce()) {
 fn wait_for_expiry(site: &Site, file: &str, seconds: u64) {
     let end = u64::from(credentials::tls::leaf(&site.read(file)).end());
     assert_ne!(end, 0);
-    wait_at_most(PATIENCE + Duration::from_secs(seconds), "the certificate expires", || {
+    wait_at_most(DEADLINE + Duration::from_secs(seconds), "the certificate expires", || {
         (mmapd::node::wall_ms() / 1000 > end + 1).then_some(())
     });
 }
 
 /// Three voters and a learner outlive their first certificates.
 fn renew_under_load(seconds: u64) -> Site {
-    let mut site = calm_site(3, &format!("--cert-lifetime {seconds}s"));
+    let mut site = Site::new().bootstrap(3, &format!("--cert-lifetime {seconds}s"));
     site.wait_for_voters(&[1, 2, 3]);
-    site.ok(r#"printf '\n[cluster]\nlearner = true' | cat calm.toml - >learner.toml"#);
+    site.ok(r#"printf '[cluster]\nlearner = true' >learner.toml"#);
     site.start(3, &format!("join {} --config ../learner.toml", site.join_token()));
     site.ok("mmapctl login");
     under_load(&site, || wait_for_expiry(&site, "3/data/tls/node.pem", seconds));
@@ -169,7 +158,7 @@ fn a_held_upgrade_rotates_the_ca_and_keeps_the_node_keys() {
 
 #[test]
 fn the_ca_is_rotated_under_load() {
-    let site = calm_site(3, "");
+    let site = Site::new().bootstrap(3, "");
     site.wait_for_voters(&[1, 2, 3]);
     let (old_key, token) = (site.ca_key(0), site.join_token());
     site.ok("mmapctl ca cert >old.pem; cp -r 1/data/tls old");

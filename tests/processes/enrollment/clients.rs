@@ -13,7 +13,8 @@ use rustls::{
 };
 
 use super::site::Site;
-use crate::support::process::{Node, PATIENCE, wait};
+use crate::support::process::{Node, wait};
+use crate::support::timing::DEADLINE;
 
 /// `mmapctl` with the files in `dir` as its only credentials.
 fn ctl(dir: &str, node: &str) -> String {
@@ -60,7 +61,7 @@ fn connect(
     let address = site.places[0].1;
     let tls = ClientConnection::new(Arc::new(config), address.ip().into()).expect("a client");
     let tcp = TcpStream::connect(address).expect("a connection");
-    tcp.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    tcp.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     StreamOwned::new(tls, tcp)
 }
 

@@ -5,7 +5,8 @@ use rustix::process::Signal;
 
 use super::site::Site;
 use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
-use crate::support::process::{Cluster, Node, PATIENCE, wait};
+use crate::support::process::{Cluster, Node, wait};
+use crate::support::timing::DEADLINE;
 
 const RECOVER: &str = "mmapd recover --majority-is-lost --no-start";
 /// Lists the files of machine 2 with their checksums. Lock files name the last process.
@@ -54,7 +55,7 @@ fn an_untouched_client_continues_after_two_machines_are_lost() {
     let urls = site.places[..3].iter().map(|(_, address)| format!("https://{address}"));
     let builder = Client::builder(urls).token(site.ok("mmapctl token create shop --role shop"));
     let builder = builder.authority_file(site.path("ca.pem")).expect("a CA");
-    let client = builder.deadline(PATIENCE).build().expect("a client");
+    let client = builder.deadline(DEADLINE).build().expect("a client");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let put = |key: &'static str| runtime.block_on(async { client.put(key, "old").await });
     put("order").expect("a write");

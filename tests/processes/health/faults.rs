@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::scene::Scene;
 use crate::clocks::set_clock;
 use crate::faults::fill;
-use crate::gate::Held;
 use crate::support::process::wait;
+use crate::support::proxy::Held;
 
 pub(super) struct Fault {
     /// The severity and the name.

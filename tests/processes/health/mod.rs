@@ -17,7 +17,7 @@ use crate::accounts::{ask, ok};
 use crate::clocks::library;
 use crate::faults::Undo;
 use crate::skip::require;
-use crate::support::process::{Cluster, PATIENCE, free_port, metric, pause, wait, whole_machine};
+use crate::support::process::{Cluster, free_port, metric, pause, wait, whole_machine};
 use faults::Fault;
 use scene::Scene;
 
@@ -46,7 +46,7 @@ fn until(
 
 fn until_healthy(scene: &Scene, what: &str) {
     let is_healthy = |it: &Health| it.findings.is_empty() && it.tolerates == Some(1);
-    until(scene, 2 * PATIENCE, what, |it| it.write(1), is_healthy);
+    until(scene, Duration::from_secs(40), what, |it| it.write(1), is_healthy);
 }
 
 fn break_and_cure(scene: &mut Scene, fault: &Fault, patience: Duration) {
@@ -100,13 +100,13 @@ fn run_table(lists: &[&[Fault]], patience: Duration) {
 
 #[test]
 fn measured_each_fault_is_named_and_cured() {
-    run_table(&faults::QUICK, PATIENCE);
+    run_table(&faults::QUICK, Duration::from_secs(20));
 }
 
 #[test]
 #[ignore = "takes over a minute; the stage `health` of .ci/long runs it"]
 fn measured_slow_faults_are_named_and_cured() {
-    run_table(&faults::SLOW, 6 * PATIENCE);
+    run_table(&faults::SLOW, Duration::from_mins(2));
 }
 
 #[test]

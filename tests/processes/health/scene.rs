@@ -12,14 +12,14 @@ use crate::accounts::set_tokens;
 use crate::archive::Fixture;
 use crate::clocks::follow_file;
 use crate::faults::{Undo, tmpfs};
-use crate::gate::Gate;
 use crate::support::process::{Node, wait};
+use crate::support::proxy::Proxy;
 
 const SETTINGS: &str = "[log]\naudit = 'audit/log'\n[storage]\nsegment = '1MiB'\n";
 
 pub(super) struct Scene {
     pub(super) fixture: Fixture,
-    pub(super) gate: Option<Gate>,
+    pub(super) gate: Option<Proxy>,
     /// A process that causes the current fault.
     pub(super) culprit: Option<Child>,
 }
@@ -46,19 +46,19 @@ impl Scene {
         let node = self.node_mut(3);
         std::os::unix::fs::symlink(disk, node.dir.join("disk")).unwrap();
         let address = node.addr;
-        let gate = Gate::before(address);
+        let gate = Proxy::start(address);
         let variables = std::mem::take(&mut node.env);
         follow_file(node, faketime);
         node.env.extend(variables);
         node.env.extend([
-            ("MMAPD_NODE__ADVERTISE".into(), gate.url.clone().into()),
+            ("MMAPD_NODE__ADVERTISE".into(), gate.url().into()),
             ("MMAPD_STORAGE__DB".into(), "disk/db".into()),
             ("MMAPD_STORAGE__LOG".into(), "disk/log".into()),
         ]);
         for node in &self.fixture.cluster.nodes {
             let path = node.dir.join("node.toml");
             let text = fs::read_to_string(&path).unwrap();
-            fs::write(path, text.replace(&format!("http://{address}"), &gate.url)).unwrap();
+            fs::write(path, text.replace(&format!("http://{address}"), &gate.url())).unwrap();
         }
         self.gate = Some(gate);
         Ok(())

@@ -17,7 +17,8 @@ use super::frames::{Call, Open, Reader};
 use super::{Accounts, QuietTeam, ask};
 use crate::connections::raise_own_limit;
 use crate::support::etcd::{Http2, message};
-use crate::support::process::{Cluster, Node, PATIENCE, pause, wait, wait_at_most, whole_machine};
+use crate::support::process::{Cluster, Node, pause, wait, wait_at_most, whole_machine};
+use crate::support::timing::DEADLINE;
 
 const GRPC: [&str; 2] = ["content-type", "application/grpc"];
 /// Enough for the first message of a watch, and too little for its events.
@@ -105,15 +106,15 @@ fn many(count: usize, open: impl Fn() -> std::io::Result<Open>) -> Vec<Open> {
 fn unread(addr: SocketAddr, bytes: &[u8]) -> std::io::Result<Open> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_recv_buffer_size(4 << 10)?;
-    socket.set_write_timeout(Some(PATIENCE))?;
-    socket.connect_timeout(&addr.into(), PATIENCE)?;
+    socket.set_write_timeout(Some(DEADLINE))?;
+    socket.connect_timeout(&addr.into(), DEADLINE)?;
     let mut stream = TcpStream::from(socket);
     stream.write_all(bytes)?;
     Ok(Open(stream))
 }
 
 fn seed_data(node: &Node, queued: usize) {
-    let mut client = node.client().with_timeout(6 * PATIENCE);
+    let mut client = node.client().with_timeout(2 * DEADLINE);
     ask(&mut client, "a", "PUT", "/v1/keys/a/small", &"x".repeat(3000));
     for _ in 0..16 {
         ask(&mut client, "a", "PUT", "/v1/keys/a/data", &"x".repeat(60_000));
@@ -124,11 +125,11 @@ fn seed_data(node: &Node, queued: usize) {
 }
 
 fn status(node: &Node) -> serde_json::Value {
-    ask(&mut node.client().with_timeout(PATIENCE), "operator", "GET", "/v1/status", "").json()
+    ask(&mut node.client(), "operator", "GET", "/v1/status", "").json()
 }
 
 fn metric(node: &Node, name: &str) -> f64 {
-    let text = ask(&mut node.client().with_timeout(PATIENCE), "b", "GET", "/metrics", "").text();
+    let text = ask(&mut node.client(), "b", "GET", "/metrics", "").text();
     text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
 }
 
@@ -138,7 +139,7 @@ fn serve_others(quiet: &mut QuietTeam<'_>) {
     let path = format!("/v1/locks/b/{}", quiet.writes);
     ask(&mut quiet.client, "b", "POST", &path, r#"{"ttl":"1s"}"#);
     for probe in ["/livez", "/readyz"] {
-        let reply = quiet.node.client().with_timeout(PATIENCE).get(probe).unwrap();
+        let reply = quiet.node.client().get(probe).unwrap();
         assert_eq!(reply.status, 200, "{probe}");
     }
     status(quiet.node);
@@ -300,7 +301,7 @@ fn assert_watch_works(node: &Node) {
     client.headers = vec![("authorization", "Bearer a".into())];
     let mut watch = client.open("GET", "/v1/watch?key=a/new").unwrap();
     assert_eq!(watch.head().unwrap().status(), 200);
-    ask(&mut node.client().with_timeout(PATIENCE), "a", "PUT", "/v1/keys/a/new", "v");
+    ask(&mut node.client(), "a", "PUT", "/v1/keys/a/new", "v");
     let received = watch.until(Some(b"a/new"));
     assert!(String::from_utf8_lossy(&received).contains("a/new"), "{received:?}");
 }
@@ -318,7 +319,7 @@ fn paused_watches_are_cut_off_before_they_block_their_callers_other_watches() {
         let counters = ["mmapd_watch_lagged_total", "mmapd_http_evicted_connections_total"];
         let is_cut_off = || counters.iter().any(|name| metric(node, name) > 0.0);
         // The node must first render 30 MiB of events, which is slow in an unoptimised build.
-        wait_at_most(4 * PATIENCE, "a paused watch is cut off", || is_cut_off().then_some(()));
+        wait_at_most(2 * DEADLINE, "a paused watch is cut off", || is_cut_off().then_some(()));
         assert_watch_works(node);
     }
 }
@@ -334,7 +335,7 @@ fn idle_connections_leave_memory_for_their_callers_watches_and_bodies() {
         open.0.read_exact(&mut [0; 12]).map(|()| open)
     });
     assert!(metric(node, "mmapd_http_evicted_connections_total") > 0.0);
-    let mut client = node.client().with_timeout(PATIENCE);
+    let mut client = node.client();
     ask(&mut client, "a", "PUT", "/v1/keys/a/large", &"x".repeat(100_000));
     assert_watch_works(node);
 }

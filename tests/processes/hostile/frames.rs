@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use crate::support::process::PATIENCE;
+use crate::support::timing::DEADLINE;
 
 /// Types and flags of frames (RFC 9113, 6).
 const DATA: u8 = 0;
@@ -77,9 +77,9 @@ impl Call<'_> {
     /// Sends `count` requests on a new connection, or as many as the node takes. Their bodies must
     /// fit into the connection's window of 1 MiB.
     pub(super) fn send(&self, addr: SocketAddr, reader: Reader, count: usize) -> io::Result<Open> {
-        let mut socket = TcpStream::connect_timeout(&addr, PATIENCE)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        let mut socket = TcpStream::connect_timeout(&addr, DEADLINE)?;
+        socket.set_read_timeout(Some(DEADLINE))?;
+        socket.set_write_timeout(Some(DEADLINE))?;
         let window = if let Reader::Window(window) = reader { window as usize } else { 1 << 30 };
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         socket.write_all(&frame(SETTINGS, 0, 0, &[&[0, 4], &number(window)[..]].concat()))?;

@@ -10,10 +10,10 @@ use std::thread;
 use serde_json::json;
 
 use crate::accounts::{ask, begin, ok};
-use crate::gate::Held;
 use crate::routes;
 use crate::support::etcd::Http2;
-use crate::support::process::{Node, PATIENCE, wait};
+use crate::support::process::{Node, wait};
+use crate::support::proxy::Held;
 use case::{Case, NEW, OLD, Outcome};
 use scene::{Auth, Outdated, Scene};
 
@@ -118,7 +118,7 @@ fn a_retry_through_a_node_without_state_is_applied_once() {
         let mut scene = Scene::new(Auth::TokensFile);
         let send = |node: &Node| {
             let headers = [("Authorization", "Bearer writer"), ("Idempotency-Key", "invoice-17")];
-            let mut client = node.client().with_timeout(PATIENCE);
+            let mut client = node.client();
             client.send("PUT", "/v1/keys/payment", &headers, b"100").unwrap();
             client
         };

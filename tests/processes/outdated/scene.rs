@@ -4,14 +4,14 @@ use mmapd::auth::Hash;
 use serde_json::{Value, json};
 
 use crate::accounts::{ask, ok, set_file, set_secret};
-use crate::gate::{Gate, Held};
 use crate::lost_databases::damage;
 use crate::support::jwt;
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::proxy::{Held, Proxy};
 
 /// The log is so short that a node without a database needs a snapshot.
 const SETTINGS: &str = "[storage]\nsegment = '64KiB'\ncheckpoint_log = '64KiB'\nlog_retain = '0B'\n\
-    checkpoint_interval = '100ms'\n[limits]\nrequest_timeout = '20s'\nin_flight = 65536\nlist_items = 5000\n";
+    checkpoint_interval = '100ms'\n[limits]\nin_flight = 65536\nlist_items = 5000\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outdated {
@@ -43,7 +43,7 @@ pub(super) struct Caller {
 pub(super) struct Scene {
     cluster: Cluster,
     auth: Auth,
-    pub(super) gate: Gate,
+    pub(super) gate: Proxy,
     pub(super) admin: String,
     pub(super) revoked: String,
     /// May use the prefix `app/`.
@@ -74,9 +74,9 @@ impl Scene {
             &join,
         ];
         let mut follower = Node::new(2, port, &leader.dir.with_file_name("node2"), &arguments);
-        let gate = Gate::before(follower.addr);
+        let gate = Proxy::start(follower.addr);
         let settings = [
-            ("MMAPD_NODE__ADVERTISE", &*gate.url),
+            ("MMAPD_NODE__ADVERTISE", &*gate.url()),
             ("MMAPD_CLUSTER__LEARNER", "true"),
             ("MMAPD_STORAGE__DB", "db.mmapd"),
             ("MMAPD_STORAGE__LOG", "log"),
@@ -149,7 +149,7 @@ impl Scene {
         if how != Outdated::Empty {
             self.cluster.nodes[1].start();
         }
-        self.gate.hold(if how == Outdated::Lagging { Held::Everything } else { Held::Snapshots });
+        self.gate.hold(if how == Outdated::Lagging { Held::Everything } else { Held::SNAPSHOTS });
         if how == Outdated::Rebuilding {
             assert!(damage(&self.follower().dir.join("db.mmapd"), "filler") > 0);
             ask(self.follower(), &self.admin, "POST /v1/admin/scrub");
