@@ -2,17 +2,21 @@
 
 import json
 import threading
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-KINDS = {"/api/v1": ["PersistentVolumeClaim", "Pod", "Secret"], "/apis/apps/v1": ["StatefulSet"], "/apis/batch/v1": ["Job"]}
+KINDS = {"/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret"],
+         "/apis/apps/v1": ["StatefulSet"], "/apis/batch/v1": ["Job"]}
 
 
 @contextmanager
-def serving(objects: list[Any]) -> Iterator[str]:
-    """Serves these objects in every namespace, and yields the URL."""
+def serving(objects: list[Any], readable: Collection[str] | None = None) -> Iterator[str]:
+    """Serves these objects in every namespace, and yields the URL.
+
+    With `readable`, a client may get only these resources, and list none.
+    """
     found = {(f"{one['kind'].lower()}s", one["metadata"]["name"]): one for one in objects}
 
     class Handler(BaseHTTPRequestHandler):
@@ -22,6 +26,9 @@ def serving(objects: list[Any]) -> Iterator[str]:
             body = found.get((resource, name))
             if name == "jobs":
                 body = {"apiVersion": "batch/v1", "kind": "JobList", "items": [one for one in objects if one["kind"] == "Job"]}
+            if readable is not None and "/namespaces/" in path and resource not in readable:
+                self.send_error(403)
+                return
             if path in KINDS:
                 body = {"resources": [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True}
                                       for kind in KINDS[path]]}

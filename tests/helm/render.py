@@ -7,9 +7,11 @@ Needs PyYAML, micromamba and promtool.
 
 import base64
 import json
+import re
 import sys
 import tempfile
 import tomllib
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +72,23 @@ INVALID: list[tuple[object, str]] = [
     ({"access": ACCESS, "etcd": {"service": "open"}}, "needs authentication"),
     ({"tls": {"caCertificate": "ca.crt"}}, "caCertificate"),
 ]
+# For each released chart: the values that it added, and the settings that it added for them. A node rejects unknown
+# settings, so extend a list only with those that the release's image has.
+RELEASED: dict[str, tuple[list[dict[str, Any]], str]] = {
+    "0.4.0": ([
+        {}, {"etcd": {"service": "open"}, "replicas": 1, "tls": {"certManager": {"enabled": True}}},
+        {"etcd": {"service": "password"}, "monitoring": MONITORING, "listenAddress": "::", "tls": {"existingSecret": "own"},
+         "backup": {"url": "s3://a/b", "endpoint": "https://s3.example", "region": "eu-west-1", "restore": True,
+                    "credentialsSecret": "s3", "encryptTo": ["age1"], "identitySecret": "age"}},
+    ], """auth.admin_token auth.open auth.required auth.root_password auth.tokens backup.encrypt_to backup.endpoint
+          backup.identity backup.region backup.restore backup.url clients.advertise clients.cert clients.key clients.listen
+          cluster.automatic cluster.name cluster.peers http.probe_listen log.format node.id node.listen storage.db
+          storage.log tls.ca tls.cert tls.key tls.names tls.require_client_cert"""),
+    "0.5.0": ([
+        {"access": ACCESS, "recovery": {"cluster": "ab@1", "archive": "s3://a/b"}, "serviceAccount": {"create": True}},
+        {"replicas": 1, "recovery": {"file": "db", "volume": {"emptyDir": {}}}},
+    ], "auth.kubernetes_credentials auth.kubernetes_url auth.optional backup.restore_from cluster.recover"),
+}
 Objects = dict[tuple[str, str], Any]
 
 
@@ -78,6 +97,18 @@ def render(values: object, *flags: str, helm: str = tools.HELM_4) -> Objects:
         text = run(tools.helm(helm), "template", "shop", tools.CHART, "--namespace=apps", "--values=-", *flags,
                    env={"HOME": home, "KUBECONFIG": "/dev/null"}, typed=json.dumps(values))
     return {(one["kind"], one["metadata"]["name"]): one for one in yaml.load_all(text, yaml.CSafeLoader) if one}
+
+
+def render_upgrade(values: object, *existing: object, readable: Collection[str] | None = None) -> Objects:
+    with serving(list(existing), readable) as url:
+        return render(values, "--dry-run=server", f"--kube-apiserver={url}", "--is-upgrade", "--no-hooks", helm=tools.HELM_3)
+
+
+def setting_names(objects: Objects) -> set[str]:
+    pairs = re.findall(r'"MMAPD_(\w+?)__(\w+)"', json.dumps(objects["StatefulSet", "shop-mmapd"]))
+    file = tomllib.loads(objects["ConfigMap", "shop-mmapd"]["data"]["members.toml"])
+    pairs += [(section, key) for section in file for key in file[section]]
+    return {".".join(pair).lower() for pair in pairs}
 
 
 def settings(mmapd: Path, objects: Objects, node: int) -> Any:
@@ -202,6 +233,42 @@ def check_session_affinity() -> None:
         assert objects["Service", "shop-mmapd-client"]["spec"]["sessionAffinity"] == affinity, service
 
 
+def check_released_images() -> None:
+    """Values that a released chart had give only settings that its image has."""
+    cases: list[dict[str, Any]] = []
+    known: set[str] = set()
+    for version, (added, names) in RELEASED.items():
+        cases += added
+        known.update(names.split())
+        given = {name for values in cases for name in setting_names(render(values | {"image": {"tag": version}}))}
+        assert given == known, f"the image {version} gets {given - known}, and no longer gets {known - given}"
+
+
+def check_image_tags() -> None:
+    def values(tag: str, service: str = "open") -> object:
+        return {"image": {"tag": tag}, "etcd": {"service": service}, "tls": {"existingSecret": "own"}}
+
+    digest = "04" * 32
+    for tag in "0.4", "v0.4.0", "0.4.0-custom_1", f"0.4.0@sha256:{digest}":
+        assert "auth.optional" not in setting_names(render(values(tag))), tag
+    for tag in "0.5.0-rc.1", "0.40.0", "0.1.7", "0.04", "2026.01.05", f"latest@sha256:{digest}", digest:
+        assert "auth.optional" in setting_names(render(values(tag))), tag
+    for before, tag, is_optional in [
+        (values("0.4.0"), "stable", False), (values("0.4.0"), "7.1.0", False), (values("0.4.0"), "", True),
+        (values("stable"), "stable", True), (values("stable", "password"), "stable", True), (values(""), "0.4.0", False),
+    ]:
+        after = render_upgrade(values(tag), *render(before).values())
+        assert ("auth.optional" in setting_names(after)) == is_optional, (before, tag)
+
+
+def check_permissions() -> None:
+    """With 0.4.0's values, the chart lists nothing, and gets only resources that Helm got for 0.4.0's chart."""
+    readable = {"configmaps", "pods", "secrets", "statefulsets"}
+    for values in RELEASED["0.4.0"][0]:
+        installed = render_upgrade(values, readable=readable)
+        render_upgrade(values, *installed.values(), readable=readable)
+
+
 def check_image_registry() -> None:
     for repository, path in ("mmapd", "mmapd"), ("team/mmapd", "team/mmapd"), ("registry.example:5000/a/b", "a/b"):
         objects = render({"global": {"imageRegistry": "mirror.example"}, "image": {"repository": repository, "tag": "1"}})
@@ -252,8 +319,7 @@ def check_access() -> None:
     own = {"tls": {"existingSecret": "own"}}
 
     def upgraded(*existing: object) -> Objects:
-        with serving(list(existing)) as url:
-            return render(own, "--dry-run=server", f"--kube-apiserver={url}", "--no-hooks", helm=tools.HELM_3)
+        return render_upgrade(own, *existing)
 
     def jobs(objects: Objects) -> list[Any]:
         return [one for (kind, _), one in objects.items() if kind == "Job"]
@@ -275,10 +341,17 @@ def check_access() -> None:
     assert emptied["StatefulSet", "shop-mmapd"] == objects["StatefulSet", "shop-mmapd"]
     # Disabling it revokes everything, until a Job has succeeded in that.
     done = {"status": {"succeeded": 1}}
-    disabled = upgraded(jobs(objects)[0] | done)
+    disabled = upgraded(objects["ConfigMap", "shop-mmapd"])
     assert document(disabled) == {"roles": {}, "bindings": {}}
     [revoking] = jobs(disabled)
-    assert jobs(upgraded(revoking)) == [revoking] and not jobs(upgraded(revoking | done))
+    assert jobs(upgraded(*disabled.values())) == [revoking]
+    assert not jobs(upgraded(*(one | done for one in disabled.values())))
+    # The chart 0.5.0 does not annotate its ConfigMap. An upgrade finds its members, or its unfinished revocation.
+    members = objects["StatefulSet", "shop-mmapd"]
+    orphan = members["spec"]["template"] | {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shop-mmapd-1"}}
+    for installed in members, orphan:
+        assert jobs(upgraded(installed, jobs(objects)[0] | done)) == [revoking]
+    assert ("ConfigMap", "shop-mmapd-access-d8b28843") in disabled
 
     certificate, key = (f"-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n" for kind in ("CERTIFICATE", "PRIVATE KEY"))
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"},
@@ -328,6 +401,9 @@ def main() -> None:
     check_other_values(mmapd)
     check_platform_values()
     check_session_affinity()
+    check_released_images()
+    check_image_tags()
+    check_permissions()
     check_image_registry()
     check_loopback_names()
     check_quorum_guard()

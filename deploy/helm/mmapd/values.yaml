@@ -10,7 +10,8 @@ allowQuorumLossInRevision: 0
 image:
   # global.imageRegistry replaces the registry in this name, or adds one.
   repository: mmapd
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. An older image's tag should begin with its version, as in 0.4.0@sha256:DIGEST,
+  # so that the chart omits settings that the image lacks.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets.
@@ -40,7 +41,7 @@ auth:
 # If it does not finish, see `kubectl logs job/NAME`.
 access:
   # Changing this restarts the members; changing the list does not.
-  # After disabling it, run `mmapctl auth issuer del pods`.
+  # Disabling it needs permission to list Jobs. Afterwards, run `mmapctl auth issuer del pods`.
   enabled: false
   # Each entry becomes a binding and a role named k8s:NAMESPACE:NAME. The Job deletes all others that begin with k8s:.
   #   - name: web

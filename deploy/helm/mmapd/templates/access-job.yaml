@@ -26,7 +26,6 @@
 {{- end -}}
 {{- $document := dict "roles" $roles "bindings" $bindings -}}
 
-{{- $isNeeded := $access.enabled -}}
 {{- $sources := list -}}
 {{- if $access.enabled -}}
   {{- $issuer := dict "audience" ($access.audience | default "mmapd")
@@ -39,8 +38,17 @@
     {{- $sources = list (dict "serviceAccountToken" (dict "path" "token" "audience" "mmapd.invalid")) -}}
   {{- end -}}
   {{- $_ := set $document "issuers" (dict "pods" $issuer) -}}
-{{- else -}}
-  {{- /* After `access` is disabled, the empty document revokes everything, until a Job has succeeded in that. */ -}}
+{{- end -}}
+{{- /* A kubelet may have cached an earlier version of a ConfigMap, so its name follows its content. */ -}}
+{{- $input := printf "%s-access-%s" $name (toJson $document | sha256sum | trunc 8) -}}
+
+{{- /* After `access` is disabled, the empty document revokes everything, until a Job has succeeded in that. */ -}}
+{{- $isNeeded := or $access.enabled
+  (lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "annotations" "mmapd-access-enabled" "" | eq "true") -}}
+{{- /* Only releases that have used `access` may need permission to list Jobs. Those have the empty document's ConfigMap,
+       or come from the chart 0.5.0, which sets no annotation. */ -}}
+{{- if and (not $isNeeded) (or (lookup "v1" "ConfigMap" .Release.Namespace $input)
+  (include "mmapd.installedVariables" . | fromJsonArray | has "MMAPD_AUTH__KUBERNETES_URL")) -}}
   {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
     {{- if eq (dig "metadata" "labels" "mmapd-access" "" .) $name -}}
       {{- $hasGranted := eq (dig "metadata" "annotations" "mmapd-access-enabled" "" .) "true" -}}
@@ -50,8 +58,6 @@
 {{- end -}}
 
 {{- if $isNeeded -}}
-{{- /* A kubelet may have cached an earlier version of a ConfigMap, so its name follows its content. */ -}}
-{{- $input := printf "%s-access-%s" $name (toJson $document | sha256sum | trunc 8) -}}
 {{- /* A recovery restores earlier bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
 {{- $recovery := (.Values.recovery).cluster | default "" -}}
 {{- $metadata := include "mmapd.mmapctlMetadata" . -}}

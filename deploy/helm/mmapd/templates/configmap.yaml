@@ -4,6 +4,8 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}
   {{- include "mmapd.metadata" . | nindent 2 }}
+  # Tells the next upgrade whether there are bindings to revoke. See access-job.yaml.
+  annotations: {mmapd-access-enabled: {{ (.Values.access).enabled | default false | quote }}}
 data:
   # Only a node that starts needs the current list. In a variable, it would restart all pods when they are scaled.
   members.toml: |
