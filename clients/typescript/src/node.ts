@@ -34,6 +34,7 @@ export function connect(target: Target = {}): Client {
   const context = options.context || env.MMAPD_CONTEXT;
   const cacert = options.cacert || env.MMAPD_CACERT;
   const log = new Log(options.logger);
+  if (!given.length && !context) warnOfIgnoredVariables(log);
   let token = options.token || (options.tokenFile ? undefined : env.MMAPD_TOKEN);
   const tokenPath = options.tokenFile || env.MMAPD_TOKEN_FILE;
   const tokenFile = !token && tokenPath ? tokenFromFile(tokenPath, log) : undefined;
@@ -70,6 +71,25 @@ export function connect(target: Target = {}): Client {
     close: () => connections.close(),
   };
   return new Client(new Session(new Transport({ ...options, endpoints, token }, platform)));
+}
+
+// No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
+const SELECTOR = /^(MMAPD|MMAPCTL)_(ENDPOINTS?|URLS?|ADDR|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)$/i;
+const warned = new Set<string>();
+
+/** Omits the values, which may contain a password. */
+function warnOfIgnoredVariables(log: Log): void {
+  // If Deno may read only some variables, listing all of them throws or prompts.
+  const { Deno } = globalThis as { Deno?: { permissions?: { querySync?(what: object): Record<string, unknown> } } };
+  const permission = Deno?.permissions?.querySync?.({ name: "env" });
+  if (permission && (permission.state !== "granted" || permission.partial)) return;
+  for (const name of Object.keys(process.env)) {
+    if (name === "MMAPD_ENDPOINTS" || name === "MMAPD_CONTEXT") continue;
+    if (!SELECTOR.test(name) || !process.env[name] || warned.has(name)) continue;
+    warned.add(name);
+    const right = /(CLUSTER|CONTEXT)$/i.test(name) ? "MMAPD_CONTEXT" : "MMAPD_ENDPOINTS";
+    log.warn(`${name} is ignored; set ${right} to select the cluster`);
+  }
 }
 
 function savedContext(wanted: string | undefined): Context {

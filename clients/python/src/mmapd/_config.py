@@ -11,7 +11,13 @@ from typing import Any
 import httpx
 
 from ._credentials import File, Reloaded, Token, tls_from
-from ._errors import ConfigError
+from ._errors import ConfigError, log
+
+# No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
+_SELECTOR = re.compile(
+    r"(MMAPD|MMAPCTL)_(ENDPOINTS?|URLS?|ADDR|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)", re.IGNORECASE
+)
+_warned: dict[str, object] = {}
 
 
 def node_urls(endpoints: str | Sequence[str], scheme: str) -> list[str]:
@@ -49,6 +55,18 @@ def _saved_context(name: str | None) -> dict[str, Any]:
         raise ConfigError(f"{path} is invalid; fix or delete the file") from None
 
 
+def _warn_of_ignored_variables() -> None:
+    """Logs, because `warnings.warn` would raise under `-W error`. A value may contain a password."""
+    call = object()
+    for name in filter(_SELECTOR.fullmatch, os.environ):
+        if name in ("MMAPD_ENDPOINTS", "MMAPD_CONTEXT") or not os.environ.get(name):
+            continue
+        # Atomic without a lock, which a fork could leave held.
+        if _warned.setdefault(name, call) is call:
+            right = "MMAPD_CONTEXT" if name.upper().endswith(("CLUSTER", "CONTEXT")) else "MMAPD_ENDPOINTS"
+            log.warning("%s is ignored; set %s to select the cluster", name, right)
+
+
 def resolve(
     endpoints: str | Sequence[str] | None,
     context: str | None,
@@ -65,6 +83,8 @@ def resolve(
     if endpoints is None:
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
     context = context or os.environ.get("MMAPD_CONTEXT")
+    if not endpoints and not context:
+        _warn_of_ignored_variables()
     if not token and not token_file:
         token = os.environ.get("MMAPD_TOKEN")
         token_file = os.environ.get("MMAPD_TOKEN_FILE")

@@ -1,0 +1,44 @@
+// Variables that look meant to select the cluster. Each case has its own process, and sends no request.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { after, test } from "node:test";
+
+const url = "http://127.0.0.1:1";
+const home = mkdtempSync(`${tmpdir()}/mmapd-`);
+after(() => rmSync(home, { recursive: true }));
+mkdirSync(`${home}/mmapd`);
+writeFileSync(`${home}/mmapd/contexts.json`, JSON.stringify({ current: "a", contexts: { a: { endpoints: [url] } } }));
+
+function stderrOf(variables: Record<string, string>, options = {}, setup = ""): string[] {
+  const connect = `require("mmapd").connect(${JSON.stringify(options)}).close();`;
+  const env = { XDG_CONFIG_HOME: home, ...variables };
+  const done = spawnSync(process.execPath, ["-e", setup + connect + connect], { env, encoding: "utf8" });
+  assert.deepEqual([done.status, done.stdout], [0, ""], done.stderr);
+  return done.stderr.split("\n").filter(Boolean);
+}
+
+test("each ignored variable gets one warning, without its value", () => {
+  const endpoints = ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_HTTP_ADDR"];
+  const contexts = ["MMAPD_CLUSTER", "MMAPCTL_CONTEXT"];
+  const others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MY_MMAPD_URL"];
+  const variables = Object.fromEntries([...endpoints, ...contexts, ...others].map((name) => [name, "secret"]));
+  assert.deepEqual(stderrOf({ ...variables, MMAPD_HOST: "", MMAPD_ENDPOINTS: "" }), [
+    ...endpoints.map((name) => `mmapd: ${name} is ignored; set MMAPD_ENDPOINTS to select the cluster`),
+    ...contexts.map((name) => `mmapd: ${name} is ignored; set MMAPD_CONTEXT to select the cluster`),
+  ]);
+});
+
+test("a selected cluster causes no warning", () => {
+  assert.deepEqual(stderrOf({ MMAPD_URL: url }, { endpoints: [url] }), []);
+  assert.deepEqual(stderrOf({ MMAPD_URL: url }, { context: "a" }), []);
+  assert.deepEqual(stderrOf({ MMAPD_URL: url, MMAPD_ENDPOINTS: url }), []);
+  assert.deepEqual(stderrOf({ MMAPD_URL: url, MMAPD_CONTEXT: "a" }), []);
+});
+
+test("Deno needs no permission to list the variables", () => {
+  const setup = 'globalThis.Deno = { permissions: { querySync: () => ({ state: "prompt" }) } };';
+  assert.deepEqual(stderrOf({ MMAPD_URL: url }, {}, setup), []);
+});
