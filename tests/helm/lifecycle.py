@@ -1,6 +1,6 @@
 """Installs, damages, scales, upgrades and restores releases of the chart while a client writes.
 
-    python3 -m tests.helm.lifecycle target/release/mmapd target/release/mmapctl [SCENARIO...] [--previous MMAPD]
+    python3 -m tests.helm.lifecycle target/release/mmapd target/release/mmapctl [SCENARIO...] [--released DIRECTORY]
 
 Helm, the API server and the controller manager are real. Needs root, micromamba, ip, objdump and openssl.
 Everything runs in namespaces of its own. Logs are left in target/etcd/logs/helm.
@@ -36,7 +36,8 @@ from tests.support.nodes import Etcd, Mmapd, get
 
 LOGS = install.LOGS / "helm"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "1f1a0f31"
+COMMITS = {"0.4.0": "1f1a0f31", "0.5.0": "69dfd21d"}
+PREVIOUS = "0.5.0"
 CONTROLLERS = ",".join(f"{name}-controller" for name in (
     "disruption", "endpointslice", "garbage-collector", "job", "persistentvolumeclaim-protection", "serviceaccount",
     "statefulset"))
@@ -550,11 +551,15 @@ def restart_with_cached_names(release: Release, *, drain: bool) -> None:
     release.helm("uninstall", NAME, "--wait")
 
 
-def upgrade_from_the_previous_release(release: Release) -> None:
-    run("git", "archive", f"--output={release.folder}/chart.tar", f"{PREVIOUS_COMMIT}:deploy/helm")
+def released_chart(release: Release, version: str) -> Path:
+    run("git", "archive", f"--output={release.folder}/chart.tar", f"{COMMITS[version]}:deploy/helm")
     release.shell("tar -xf chart.tar")
+    return release.folder / "mmapd"
+
+
+def upgrade_from(version: str, release: Release) -> None:
     # `--wait` would wait for a load balancer.
-    release.helm("install", NAME, release.folder / "mmapd", "--set=service.type=LoadBalancer")
+    release.helm("install", NAME, released_chart(release, version), "--set=service.type=LoadBalancer")
     release.load_credentials()
     release.settle(3)
     writer = Writer(release)
@@ -572,6 +577,36 @@ def upgrade_from_the_previous_release(release: Release) -> None:
     release.helm("uninstall", NAME, "--wait")
 
 
+def keep_the_first_image(release: Release) -> None:
+    """A deployer without permissions for Jobs upgrades only the chart of an open release."""
+    release.kubectl("create", "role", "deployer", "--verb=*",
+                    "--resource=configmaps,secrets,services,pods,statefulsets,poddisruptionbudgets,networkpolicies")
+    release.kubectl("create", "rolebinding", "deployer", "--role=deployer", "--user=deployer")
+    flags = "--kube-as-user=deployer", "--wait"
+    assert "forbidden" in failure(lambda: release.kubectl("--as=deployer", "get", "jobs"))
+    release.helm("install", NAME, released_chart(release, "0.4.0"), *flags,
+                 "--set=replicas=1,etcd.service=open,image.tag=0.4.0")
+    release.mmapctl("--endpoint=http://127.0.0.1:2379", "put", "color", "blue")
+    for tag in "0.4.0", COMMITS["0.4.0"]:
+        release.upgrade(*flags, image={"tag": tag})
+        assert release.mmapctl("get", "color").strip() == "blue"
+    release.helm("uninstall", NAME, "--wait")
+
+
+def disable_released_access(release: Release) -> None:
+    release.install(1, released_chart(release, "0.5.0"),
+                    access={"enabled": True, "serviceAccounts": [{"name": "default", "prefixes": ["shop/"]}]})
+    token = release.kubectl("create", "token", "default", "--audience=mmapd").strip()
+    write = partial(release.request, "PUT", "/v1/keys/shop/hat", token=token)
+    release.wait(write, "the service account has access")
+    release.upgrade("--wait", "--wait-for-jobs", access={"enabled": False, "serviceAccounts": []})
+    release.settle(1)
+    assert status_of(write) == 401 and "k8s:" not in release.mmapctl("role", "ls")
+    release.upgrade("--wait")
+    assert "kind: Job" not in release.helm("get", "manifest", NAME)
+    release.helm("uninstall", NAME, "--wait")
+
+
 SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "whole-life": (whole_life, tools.HELM_4),
     "etcd-with-password": (etcd_with_password, tools.HELM_3),
@@ -586,8 +621,12 @@ SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "earlier-point": (recover_to_an_earlier_point, tools.HELM_3),
     "rollout": (partial(restart_with_cached_names, drain=False), tools.HELM_4),
     "drain": (partial(restart_with_cached_names, drain=True), tools.HELM_4),
-    "previous-release": (upgrade_from_the_previous_release, tools.HELM_3),
+    "previous-release": (partial(upgrade_from, PREVIOUS), tools.HELM_3),
+    "first-release": (partial(upgrade_from, "0.4.0"), tools.HELM_3),
+    "first-image": (keep_the_first_image, tools.HELM_3),
+    "released-access": (disable_released_access, tools.HELM_4),
 }
+NEEDED_RELEASES = {"previous-release": PREVIOUS, "first-release": "0.4.0", "first-image": "0.4.0", "released-access": "0.5.0"}
 
 
 def start_control_plane(binaries: Path, programs: Path, stack: ExitStack, logs: Path, controllers: str,
@@ -605,12 +644,13 @@ def main() -> None:
     parser.add_argument("mmapd", type=Path)
     parser.add_argument("mmapctl", type=Path)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=", ".join(SCENARIOS))
-    parser.add_argument("--previous", type=Path, help=f"mmapd {PREVIOUS}, for the scenario previous-release")
+    parser.add_argument("--released", type=Path, help=f"a directory with VERSION/mmapd, for {', '.join(NEEDED_RELEASES)}")
     arguments = parser.parse_args()
     if unknown := set(arguments.scenarios) - SCENARIOS.keys():
         parser.error(f"there is no scenario {', '.join(unknown)}")
-    if "previous-release" in (arguments.scenarios or SCENARIOS) and not arguments.previous:
-        parser.error("the scenario previous-release needs --previous")
+    released = {NEEDED_RELEASES[name] for name in arguments.scenarios or SCENARIOS if name in NEEDED_RELEASES}
+    if released and not arguments.released:
+        parser.error(f"these scenarios need --released, with {' and '.join(sorted(released))}")
     # Downloads come first, because the namespace has no route to anywhere.
     programs = with_kubernetes.prepare()
     helms = {version: tools.helm(version) for _, version in SCENARIOS.values()}
@@ -631,10 +671,10 @@ def main() -> None:
         built = image.unpack(binaries, work / "image")
         cluster = start_control_plane(binaries, programs, stack, LOGS, CONTROLLERS)
         images = dict.fromkeys([f"mmapd:{VERSION}", "mmapd:next", f"registry.example/mmapd:{VERSION}"], built)
-        if arguments.previous:
-            previous = shutil.copytree(binaries, work / "previous")
-            shutil.copy(arguments.previous, previous / "mmapd")
-            images[f"mmapd:{PREVIOUS}"] = image.unpack(previous, work / "previous-image")
+        for version in released:
+            earlier = shutil.copytree(binaries, work / version)
+            shutil.copy(arguments.released / version / "mmapd", earlier / "mmapd")
+            images[f"mmapd:{version}"] = images[f"mmapd:{COMMITS[version]}"] = image.unpack(earlier, work / f"image-{version}")
         kubelet = Kubelet(cluster, Network(cluster, work), images, work, LOGS)
         forward((GATEWAY, 8333), lambda: ("127.0.0.1", 8333))
         # Runs before the API server is killed.

@@ -61,8 +61,11 @@ class Upgrade:
 
     def check(self, phase: str, *, is_final: bool = False) -> None:
         cluster, load = self.cluster, self.load
+        # Both binaries may have the same feature version. A node reports its own only once it holds no upgrade.
+        if is_final:
+            load.until(lambda: not cluster.status(0)["upgrade_held"], "the upgrade is not held")
         rules = cluster.status(0)["knows_rules"] if is_final else self.previous_rules
-        assert is_final == (rules > self.previous_rules), "both binaries have the same feature version"
+        assert rules >= self.previous_rules, f"the new binary has the older feature version {rules}"
         load.until(lambda: all(cluster.status(node)["rules"] == rules for node in NODES), f"feature version {rules}")
         self.admin.write("PUT", "/v1/keys/expiring?ttl=1s", phase)
         self.check_accounts()

@@ -44,8 +44,7 @@ def main() -> None:
             on_released.append(module.plain(*paths(language, options.packages, "plain")))
         if options.released_packages:
             host = module.plain(*paths(language, options.released_packages, "released"))
-            on_current.append(replace(host, name=f"{host.name} with the released package",
-                                      env={**host.env, "HOST_RELEASED": "1"}))
+            on_current.append(replace(host, name=f"{host.name} with the released package"))
 
     passed = 0
     for title, binary, hosts in [("on this server", options.mmapd, on_current),

@@ -6,12 +6,10 @@ import random
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import mmapd
 
 PREFIX = os.environ["HOST_PREFIX"]
-STRICT: dict[str, Any] = {} if "HOST_RELEASED" in os.environ else {"strict": True}
 
 
 def check_user(number: int, entry: mmapd.Entry | None) -> None:
@@ -28,7 +26,7 @@ class Worker:
         phase = self.config[f"{PREFIX}config/phase"].text
         for number in random.sample(range(100), 10):
             check_user(number, self.db.get(f"{PREFIX}users/{number}"))
-        with self.db.lock(f"{PREFIX}lock", **STRICT) as held:
+        with self.db.lock(f"{PREFIX}lock", strict=True) as held:
             counter = held.get(f"{PREFIX}counter")
             assert counter
             held.put(counter.key, counter.json() + 1)
@@ -51,7 +49,7 @@ class AsyncWorker:
     async def round(self) -> str:
         phase = self.config[f"{PREFIX}config/phase"].text
         await asyncio.gather(*map(self.read, random.sample(range(100), 10)))
-        async with self.db.lock(f"{PREFIX}lock", **STRICT) as held:
+        async with self.db.lock(f"{PREFIX}lock", strict=True) as held:
             counter = await held.get(f"{PREFIX}counter")
             assert counter
             await held.put(counter.key, counter.json() + 1)

@@ -26,7 +26,6 @@ async function worker(id: number): Promise<void> {
   for (let rounds = 1; ; rounds++) {
     const phase = config.get(`${prefix}config/phase`)?.text();
     await readUsers(db, 10);
-    // 0.4.0 ignores the option.
     await db.withLock(`${prefix}lock`, increment, { strict: true });
     await db.put(`${prefix}workers/${id}`, { rounds, phase });
     if (phase === "stop") return;
