@@ -24,8 +24,8 @@ def stderr_of(home: Path, variables: dict[str, str], arguments: str = "") -> lis
 
 
 def test_each_ignored_variable_gets_one_warning_without_its_value(tmp_path: Path) -> None:
-    wrong = dict.fromkeys(["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_HTTP_ADDR"], "MMAPD_ENDPOINTS")
-    wrong |= dict.fromkeys(["MMAPD_CLUSTER", "MMAPCTL_CONTEXT"], "MMAPD_CONTEXT")
+    wrong = dict.fromkeys(["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"], "MMAPD_ENDPOINTS")
+    wrong |= dict.fromkeys(["mmapd_context", "MMAPCTL_CONTEXT"], "MMAPD_CONTEXT")
     others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MMAPD_PEERS", "MY_MMAPD_URL"]
     variables = dict.fromkeys([*wrong, *others], "secret") | {"MMAPD_HOST": "", "MMAPD_ENDPOINTS": ""}
     expected = [f"{name} is ignored; set {right} to select the cluster" for name, right in wrong.items()]

@@ -87,7 +87,7 @@ function warnOfIgnoredVariables(log: Log): void {
     if (name === "MMAPD_ENDPOINTS" || name === "MMAPD_CONTEXT") continue;
     if (!SELECTOR.test(name) || !process.env[name] || warned.has(name)) continue;
     warned.add(name);
-    const right = /(CLUSTER|CONTEXT)$/i.test(name) ? "MMAPD_CONTEXT" : "MMAPD_ENDPOINTS";
+    const right = /CONTEXT$/i.test(name) ? "MMAPD_CONTEXT" : "MMAPD_ENDPOINTS";
     log.warn(`${name} is ignored; set ${right} to select the cluster`);
   }
 }

@@ -21,8 +21,8 @@ function stderrOf(variables: Record<string, string>, options = {}, setup = ""): 
 }
 
 test("each ignored variable gets one warning, without its value", () => {
-  const endpoints = ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_HTTP_ADDR"];
-  const contexts = ["MMAPD_CLUSTER", "MMAPCTL_CONTEXT"];
+  const endpoints = ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"];
+  const contexts = ["mmapd_context", "MMAPCTL_CONTEXT"];
   const others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MY_MMAPD_URL"];
   const variables = Object.fromEntries([...endpoints, ...contexts, ...others].map((name) => [name, "secret"]));
   assert.deepEqual(stderrOf({ ...variables, MMAPD_HOST: "", MMAPD_ENDPOINTS: "" }), [

@@ -63,7 +63,7 @@ def _warn_of_ignored_variables() -> None:
             continue
         # Atomic without a lock, which a fork could leave held.
         if _warned.setdefault(name, call) is call:
-            right = "MMAPD_CONTEXT" if name.upper().endswith(("CLUSTER", "CONTEXT")) else "MMAPD_ENDPOINTS"
+            right = "MMAPD_CONTEXT" if name.upper().endswith("CONTEXT") else "MMAPD_ENDPOINTS"
             log.warning("%s is ignored; set %s to select the cluster", name, right)
 
 
