@@ -4,19 +4,22 @@
 //! requests is linearizable. The hidden modules belong to the server, and may change in any release.
 //! `ARCHITECTURE.md` describes them.
 
+#![forbid(unsafe_code)]
+
 #[doc(hidden)]
 pub mod cli;
+mod exit;
 #[doc(hidden)]
-pub mod http;
+pub mod server;
 
 #[doc(inline)]
 pub use ::client;
 #[doc(inline)]
 pub use ::linear;
-use ::service;
+
+// For the tests.
 #[doc(hidden)]
 pub use credentials::{Credentials, auth, tls};
-use replica::tasks;
 #[doc(hidden)]
 pub use replica::{node, peers};
 #[doc(hidden)]

@@ -3,14 +3,15 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::etcdutl::RestoredDir;
-use super::exit::{Exit, Fatal};
-use super::{environment, print, serve, warn};
-use crate::config::etcd::Options;
-use crate::config::{Flag, Loaded, load};
-use crate::metrics::VERSION;
-use crate::node::offline::stored_id;
-use crate::peers::find_member_id;
+use super::offline::etcdutl::RestoredDir;
+use super::output::{print, print_warnings};
+use crate::exit::{Exit, Fatal};
+use crate::server::serve;
+use replica::node::offline::stored_id;
+use replica::peers::find_member_id;
+use settings::etcd::Options;
+use settings::{Flag, Loaded, environment, load};
+use telemetry::metrics::VERSION;
 
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, override_usage = "mmapd etcd [FLAGS]")]
@@ -38,7 +39,7 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
     }
     if flags.is_on("--version") {
         let reported = std::env::var("MMAPD_ETCD__VERSION")
-            .unwrap_or_else(|_| crate::config::Etcd::default().version);
+            .unwrap_or_else(|_| settings::Etcd::default().version);
         return print(&format!("etcd Version: {reported}\nmmapd Version: {VERSION}\n"));
     }
     let (only_prints, env) = (flags.is_on("--print-config"), environment());
@@ -76,7 +77,7 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
         loaded.warnings.extend(loaded.config.etcd.implied_ipv6.iter().map(|address| {
             format!("0.0.0.0 also opens IPv6, as in etcd; remove {address} if you do not want that")
         }));
-        warn(&loaded);
+        print_warnings(&loaded.warnings);
         return print(&loaded.print());
     }
     if let Some(restored) = restored {

@@ -14,12 +14,15 @@ use ctl::signals::{Signals, apart};
 use ctl::{Common, Failure, show};
 use serde_json::json;
 
-use super::archive_reader::DirectReader;
+use super::help;
 use super::help::{Length, manual};
-use super::{Fatal, RestoreArgs, Verified, help, restore, verify, verify_transfer};
-use crate::auth::is_secret;
-use crate::node::backup::{BackupReader, Description};
+use super::offline::archive_reader::DirectReader;
+use super::offline::restore::{RestoreArgs, restore};
+use super::offline::verify::{Verified, verify, verify_transfer};
+use crate::exit::Fatal;
+use credentials::auth::is_secret;
 use files::Draft;
+use replica::node::backup::{BackupReader, Description};
 
 /// Read, write and administer an mmapd cluster.
 #[derive(Parser, Debug)]

@@ -1,42 +1,15 @@
 //! The command line of `mmapd`: the options of a node, the commands for its files, and those of a client.
 //!
-//! The doc comments of `Args` are the help text. `config` checks the values, like those from files
+//! The doc comments of `Args` are the help text. `settings` checks the values, like those from files
 //! and the environment, so an invalid value gives exit code 78 and not 2.
 
-#![forbid(unsafe_code)]
-
-mod archive_reader;
 mod as_etcd;
-mod audit;
-mod backup;
-mod check;
-mod dump;
-mod etcd_member;
-mod etcdutl;
-mod exit;
-mod export;
 mod help;
-mod import;
 mod managed;
-mod memory;
 pub mod mmapctl;
-mod node_files;
-mod notify;
-mod open_files;
-mod pid_one;
-mod platform;
-mod preflight;
-mod private;
-mod reload;
-mod restore;
-mod restore_etcd;
-mod rollback;
-mod serve;
-mod startup;
+mod offline;
+mod output;
 mod token;
-mod trim;
-mod verify;
-mod workers;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -45,15 +18,18 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 
-pub use exit::{Exit, Fatal};
 use help::Length;
-use restore::{RestoreArgs, restore};
-use verify::{Verified, verify, verify_transfer};
+use offline::restore::{RestoreArgs, restore};
+use offline::{backup, check, dump, export, import};
+use output::{print, print_warnings};
 
-use crate::auth::is_secret;
-use crate::config::{Flag, FlagKind, Loaded, Sources, load};
-use crate::logs::{finish, stderr};
-use crate::metrics::{COMMIT, VERSION};
+use crate::exit::{Exit, Fatal};
+use crate::server::managed::{integrity, successor};
+use crate::server::{memory, pid_one, preflight, serve};
+use credentials::auth::is_secret;
+use settings::{Flag, FlagKind, Loaded, Sources, environment, load};
+use telemetry::logs::{finish, stderr};
+use telemetry::metrics::{COMMIT, VERSION};
 
 /// A distributed, strongly consistent key-value store served over plain HTTP.
 ///
@@ -253,13 +229,13 @@ fn start(sources: Option<Sources>) -> Result<Exit, Fatal> {
 }
 
 fn run_node(sources: &Sources) -> Result<(), Fatal> {
-    let loaded = managed::load_repaired(sources)?;
-    managed::refuse_succeeded(&loaded.config)?;
+    let loaded = integrity::load_repaired(sources)?;
+    successor::refuse_succeeded(&loaded.config)?;
     serve::serve(loaded, sources)
 }
 
 fn openapi() -> Result<(), Fatal> {
-    match crate::http::openapi().to_pretty_json() {
+    match crate::server::http::openapi().to_pretty_json() {
         Ok(text) => print(&format!("{text}\n")),
         Err(error) => {
             Err(Fatal::failure(format!("cannot serialize the OpenAPI document: {error}")))
@@ -276,7 +252,7 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
         return run_node(&sources);
     }
     let loaded = load(&sources)?;
-    warn(&loaded);
+    print_warnings(&loaded.warnings);
     if args.print_config {
         return print(&loaded.print());
     }
@@ -284,25 +260,6 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
     let (_, memory_warnings) = memory::limit(&loaded);
     print_warnings(&memory_warnings);
     print(&summary(&loaded))
-}
-
-/// Prints what the operator should correct in the settings.
-fn warn(loaded: &Loaded) {
-    print_warnings(&loaded.warnings);
-}
-
-fn print_warnings(warnings: &[String]) {
-    for warning in warnings {
-        // This writer never fails.
-        let _ = stderr().write_all(format!("mmapd: warning: {warning}\n").as_bytes());
-    }
-}
-
-/// The environment. Invalid UTF-8 becomes replacement characters, which `config` rejects in
-/// settings.
-fn environment() -> Vec<(String, String)> {
-    let text = |text: OsString| text.to_string_lossy().into_owned();
-    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
 impl Args {
@@ -350,13 +307,6 @@ fn summary(loaded: &Loaded) -> String {
          {}\n",
         config.node.id, config.node.listen, config.node.advertise
     )
-}
-
-fn print(text: &str) -> Result<(), Fatal> {
-    let mut out = std::io::stdout().lock();
-    out.write_all(text.as_bytes())
-        .and_then(|()| out.flush())
-        .map_err(|error| Fatal::failure(format!("standard output: {error}")))
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::exit::Fatal;
-use super::{print, print_warnings};
-use crate::auth::{Hash, new_token, read_name, read_owner};
+use super::output::{print, print_warnings};
+use crate::exit::Fatal;
+use credentials::auth::{Hash, new_token, read_name, read_owner};
 
 /// What the token is for.
 #[derive(Debug, clap::Args)]

@@ -107,7 +107,7 @@ async fn run(
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
         .expect("a node");
     let handle = node.handle();
-    let server = tokio::spawn(mmapd::http::serve(
+    let server = tokio::spawn(mmapd::server::http::serve(
         listener,
         handle.clone(),
         config,

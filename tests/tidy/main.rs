@@ -16,6 +16,8 @@ const FILES_OUTSIDE_STORE: &[&str] = &[
     "crates/files",
     "crates/settings",
     "src/cli",
+    "src/exit.rs",
+    "src/server",
     "crates/client/src/reload.rs",
     "crates/ctl",
     "crates/archive",
@@ -31,7 +33,7 @@ const CREATES_FILES: &[&str] = &[
     "crates/settings/src/manual.rs",
     "crates/dashboard/build.rs",
     // Logs are appended to, with mode 0600.
-    "src/cli/audit.rs",
+    "src/server/audit.rs",
     "crates/ctl/src/playground.rs",
     // Manual pages and a systemd drop-in hold no secret, and everyone should be able to read them.
     "src/cli/help/manual.rs",

@@ -46,7 +46,7 @@ use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};
 pub use check::{MEMORY_MIN, url_problem};
 pub use listeners::ListenUrl;
-pub use load::{Flag, FlagKind, Loaded, Sources, load, load_with};
+pub use load::{Flag, FlagKind, Loaded, Sources, environment, load, load_with};
 pub use policies::{JoinRole, MemberStart, PeerPort, Policies, ProbeMetrics};
 pub use recover::{Recover, RecoverPoint};
 

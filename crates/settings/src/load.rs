@@ -5,6 +5,7 @@
 //! if a later layer overrides the value. The crate `config` then merges the layers.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -34,6 +35,14 @@ pub struct Sources {
     pub env: Vec<(String, String)>,
     /// Flags of the command line. Later ones override earlier ones.
     pub flags: Vec<Flag>,
+}
+
+/// The environment. Invalid UTF-8 becomes replacement characters, which [`load()`] rejects in
+/// settings.
+#[must_use]
+pub fn environment() -> Vec<(String, String)> {
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
 /// A setting from the command line.

@@ -12,8 +12,8 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
 
-use crate::config::etcd::help_sections;
 use page::{Page, Row, WIDTH, plain};
+use settings::etcd::help_sections;
 
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}{after-help}";
 

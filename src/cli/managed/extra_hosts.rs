@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::files;
-use super::setup::{conflict, failure};
-use crate::cli::exit::Fatal;
-use crate::config::cluster::{EXTRA_HOSTS, EXTRA_HOSTS_MAX, parse_extra_host};
-use crate::config::{Config, TlsFiles};
-use crate::node::{Consistency, Handle};
-use crate::service::cluster_settings::{store, stored_extra_hosts};
+use crate::exit::Fatal;
+use crate::server::managed::{conflict, failure, files};
 use credentials::pki::Hosts;
+use replica::node::{Consistency, Handle};
+use service::cluster_settings::{store, stored_extra_hosts};
+use settings::cluster::{EXTRA_HOSTS, EXTRA_HOSTS_MAX, parse_extra_host};
+use settings::{Config, TlsFiles};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ExtraHostArgs {

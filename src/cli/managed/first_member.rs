@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::files;
-use super::setup::{conflict, failure};
-use crate::cli::exit::Fatal;
-use crate::config::{Config, TlsFiles};
-use crate::node::bootstrap::{StartupAction, startup_action};
-use crate::node::{Handle, Marker, Node, wall_ms};
-use crate::service::enrollment::{TOKEN_TTL, store_records, token_expiry};
-use crate::{Credentials, metrics};
+use crate::exit::Fatal;
+use crate::server::managed::{conflict, failure, files};
+use credentials::Credentials;
 use credentials::enrollment::{Creator, Records};
 use credentials::pki::{PrivateKey, Roster, random};
+use replica::node::bootstrap::{StartupAction, startup_action};
+use replica::node::{Handle, Marker, Node, wall_ms};
+use service::enrollment::{TOKEN_TTL, store_records, token_expiry};
+use settings::{Config, TlsFiles};
+use telemetry::metrics;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough for a cluster of three.

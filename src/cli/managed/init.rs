@@ -8,17 +8,18 @@ use std::time::Duration;
 use super::extra_hosts::ExtraHostArgs;
 use super::first_member::{TIMEOUT, check_alone, enroll, has_peers, start_alone};
 use super::instructions::{Created, TokenFile};
-use super::setup::{Setup, SetupArgs, block_on, conflict, failure};
+use super::setup::{Setup, SetupArgs};
 use super::systemd::{self, Service};
-use crate::auth::Hash;
-use crate::cli::exit::Fatal;
-use crate::cli::print;
-use crate::cli::rollback::Rollback;
-use crate::config::{Config, Sources, parse_duration, show_duration};
-use crate::node::{Handle, node_ids};
-use crate::service::accounts::create_administrator;
+use crate::cli::offline::rollback::Rollback;
+use crate::cli::output::print;
+use crate::exit::Fatal;
+use crate::server::managed::{block_on, conflict, failure};
+use credentials::auth::Hash;
 use credentials::enrollment::Creator;
 use credentials::pki::{Authority, Member, PrivateKey, Roster};
+use replica::node::{Handle, node_ids};
+use service::accounts::create_administrator;
+use settings::{Config, Sources, parse_duration, show_duration};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct InitArgs {

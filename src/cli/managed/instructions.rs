@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::exit::Fatal;
-use crate::cli::print;
-use crate::cli::rollback::Rollback;
+use crate::cli::offline::rollback::Rollback;
+use crate::cli::output::print;
+use crate::exit::Fatal;
 use files::{Output, shell_word};
 
 /// A new cluster and its secrets.

@@ -7,19 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::setup::{Setup, SetupArgs, block_on, conflict};
+use super::responder;
+use super::setup::{Setup, SetupArgs};
 use super::systemd::Service;
-use super::{files, integrity, responder};
-use crate::cli::exit::{Exit, Fatal};
-use crate::cli::{print, print_warnings};
-use crate::config::Sources;
-use crate::node::bootstrap::{StartupAction, startup_action};
-use crate::node::peek;
-use crate::service::enrollment::{token_hash, unreachable_reason};
+use crate::cli::output::{print, print_warnings};
+use crate::exit::{Exit, Fatal};
+use crate::server::managed::{block_on, conflict, files, integrity};
 use api::enrollment::{Enrolled, Enrollment, JoinToken};
 use api::text::{credentials, read_text};
 use client::Client;
 use credentials::pki::{PrivateKey, Roster};
+use replica::node::bootstrap::{StartupAction, startup_action};
+use replica::node::peek;
+use service::enrollment::{token_hash, unreachable_reason};
+use settings::Sources;
 
 /// How long to retry while no member is reachable. The first node may still be starting.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);

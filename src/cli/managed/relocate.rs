@@ -9,13 +9,13 @@ use std::path::PathBuf;
 
 use toml::{Table, Value};
 
-use super::files::{self, io_failure};
-use super::integrity::{with_checksum, with_includes};
-use super::setup::{conflict, default_listen, parse_advertise, parse_config};
-use crate::cli::exit::Fatal;
-use crate::cli::node_files::CONFIG_FILE;
-use crate::cli::print;
-use crate::config::{Config, Sources, includes, load_with};
+use super::setup::{default_listen, parse_advertise, parse_config};
+use crate::cli::output::print;
+use crate::exit::Fatal;
+use crate::server::managed::files::{self, io_failure};
+use crate::server::managed::integrity::{with_checksum, with_includes};
+use crate::server::managed::{CONFIG_FILE, conflict};
+use settings::{Config, Sources, includes, load_with};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct MoveArgs {

@@ -7,10 +7,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::cli::exit::Fatal;
-use crate::tls::{Files, TlsIdentity};
+use crate::exit::Fatal;
 use credentials::enrollment::provisional_chain;
 use credentials::pki::PrivateKey;
+use credentials::tls::{Files, TlsIdentity};
 
 const REQUEST_MAX: u64 = 16 << 10;
 /// Only the handshake matters. The status keeps load balancers away.

@@ -13,19 +13,20 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use super::files::{self, io_failure};
-use super::integrity::{with_checksum, with_includes};
-use crate::auth::without_quotes;
-use crate::cli::exit::{Exit, Fatal};
-use crate::cli::node_files::{CONFIG_FILE, in_directory};
-use crate::cli::rollback::Rollback;
-use crate::cli::{environment, preflight, print, print_warnings};
-use crate::config::{Config, Flag, Loaded, Sources, TlsFiles, includes, load, url_problem};
-use crate::node::offline::Files;
-use crate::service::ApiError;
+use crate::cli::offline::node_files::in_directory;
+use crate::cli::offline::rollback::Rollback;
+use crate::cli::output::{print, print_warnings};
+use crate::exit::{Exit, Fatal};
+use crate::server::managed::files::{self, io_failure};
+use crate::server::managed::integrity::{with_checksum, with_includes};
+use crate::server::managed::{CONFIG_FILE, conflict};
+use crate::server::preflight;
 use ::files::{Draft, shell_word};
+use credentials::auth::without_quotes;
 use credentials::pki::{host_of, is_certifiable};
 use credentials::stored::Credential;
+use replica::node::offline::Files;
+use settings::{Config, Flag, Loaded, Sources, TlsFiles, environment, includes, load, url_problem};
 use store::StoreError;
 
 const DEFAULT_PORT: u16 = 3001;
@@ -89,24 +90,9 @@ pub(super) fn default_listen(url: &str) -> SocketAddr {
     SocketAddr::new(ip, port.unwrap_or(DEFAULT_PORT))
 }
 
-pub(super) fn conflict(message: impl Into<String>) -> Fatal {
-    Fatal { exit: Exit::Config, message: message.into() }
-}
-
-pub(super) fn failure(error: ApiError) -> Fatal {
-    Fatal::failure(error.detail())
-}
-
 pub(super) fn parse_config<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Fatal> {
     toml::from_str(text)
         .map_err(|error| conflict(format!("{}: {}", path.display(), without_quotes(text, &error))))
-}
-
-pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Fatal>>) -> Result<T, Fatal> {
-    let runtime = tokio::runtime::Runtime::new();
-    runtime
-        .map_err(|error| Fatal::failure(format!("cannot start threads: {error}")))?
-        .block_on(work)
 }
 
 /// A node's directory, locked against a concurrent `init` or `join`.
@@ -150,7 +136,7 @@ impl<'a> Setup<'a> {
                     path.display()
                 )));
             }
-            crate::node::offline::refuse_duplicate(&config.storage.db, &config.storage.log)?;
+            replica::node::offline::refuse_duplicate(&config.storage.db, &config.storage.log)?;
             (setup.tls, setup.existing) = (config.tls.clone(), Some(config));
         } else {
             use Credential::{Ca, CaKeys, Certificate, Key, Roster};

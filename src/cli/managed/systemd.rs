@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{Access, access};
 
-use super::files::io_failure;
-use crate::cli::exit::Fatal;
-use crate::cli::rollback::Rollback;
+use crate::cli::offline::rollback::Rollback;
+use crate::exit::Fatal;
+use crate::server::managed::files::io_failure;
 
 const USER: &str = "mmapd";
 const STATE: &str = "/var/lib/mmapd";

@@ -1,5 +1,5 @@
 //! The target of a log line: the path of its module below `mmapd`, whichever crate has it.
-//! Operators filter by these paths, so a module that moves to another crate must keep its own.
+//! Only the prefix `mmapd` and the documented targets must stay the same when a module moves.
 
 /// Crates whose modules are not directly below `mmapd`, and the target of their root module. The
 /// names are without [`CRATE_PREFIX`].
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_target_does_not_depend_on_the_crate() {
         for (path, target) in [
-            ("mmapd::cli::serve", "mmapd::cli::serve"),
+            ("mmapd::server::serve", "mmapd::server::serve"),
             ("mmapd_replica::peers::lane", "mmapd::peers::lane"),
             ("mmapd_engine::core::repair", "mmapd::node::core::repair"),
             ("mmapd_service", "mmapd::service"),

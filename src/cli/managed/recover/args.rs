@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use super::super::files::io_failure;
-use super::super::setup::{conflict, parse_advertise};
+use super::super::setup::parse_advertise;
 use super::super::systemd::{Child, Service};
-use crate::cli::environment;
-use crate::cli::exit::Fatal;
+use crate::exit::Fatal;
+use crate::server::managed::conflict;
+use crate::server::managed::files::io_failure;
 use archive::recovery::ArchiveUrl;
+use settings::environment;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct RecoverArgs {

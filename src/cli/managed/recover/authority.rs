@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::super::extra_hosts::read_extra_hosts;
-use super::super::files::{self, io_failure};
 use super::super::first_member::{TIMEOUT, enroll};
-use super::super::journal::Inherited;
-use super::super::setup::{Setup, conflict, create_directory};
+use super::super::setup::{Setup, create_directory};
 use super::args::RecoverArgs;
-use crate::cli::exit::Fatal;
-use crate::cli::node_files::CONFIG_FILE;
-use crate::node::Handle;
+use crate::exit::Fatal;
+use crate::server::managed::files::{self, io_failure};
+use crate::server::managed::journal::Inherited;
+use crate::server::managed::{CONFIG_FILE, conflict};
 use credentials::agent::key_of;
 use credentials::enrollment::Creator;
 use credentials::pki::{Authority, Member, PrivateKey, Roster};
+use replica::node::Handle;
 
 /// The credentials of a recovered cluster.
 pub(super) struct Enrolled {

@@ -5,15 +5,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::setup::{Setup, SetupArgs, bind, conflict, parse_config};
-use super::super::{files, successor};
+use super::super::setup::{Setup, SetupArgs, bind, parse_config};
 use super::args::RecoverArgs;
-use crate::Credentials;
-use crate::cli::exit::{Exit, Fatal};
-use crate::cli::node_files::CONFIG_FILE;
-use crate::cli::{environment, memory};
-use crate::config::{Config, Flag, FlagKind, Loaded, Sources, TlsFiles, load, load_with};
-use crate::node::offline::{refuse_duplicate, stored_id};
+use crate::exit::{Exit, Fatal};
+use crate::server::managed::{CONFIG_FILE, conflict, files, successor};
+use crate::server::memory;
+use credentials::Credentials;
+use replica::node::offline::{refuse_duplicate, stored_id};
+use settings::{Config, Flag, FlagKind, Loaded, Sources, TlsFiles, environment, load, load_with};
 
 pub(super) struct Machine<'a> {
     pub(super) config: Config,

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::super::setup::block_on;
-use crate::Credentials;
-use crate::cli::exit::Fatal;
-use crate::peers::inquiry::{Inquired, is_successor, status_as_peer, status_as_stranger};
+use crate::exit::Fatal;
+use crate::server::managed::block_on;
+use credentials::Credentials;
 use credentials::pki::Roster;
 use raft::types::{Index, LogId, Membership, NodeId, Term};
+use replica::peers::inquiry::{Inquired, is_successor, status_as_peer, status_as_stranger};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -4,13 +4,13 @@ use super::super::instructions::join_commands;
 use super::super::systemd::is_state_directory;
 use super::authority::Enrolled;
 use super::machine::Machine;
-use crate::cli::exit::{Exit, Fatal};
-use crate::cli::print;
-use crate::node::offline::Survey;
+use crate::cli::output::print;
+use crate::exit::{Exit, Fatal};
 use api::moment;
 use archive::recovery::{FoundArchive, Plan, PlanError, RecoverySource};
 use credentials::pki::Roster;
 use files::shell_word;
+use replica::node::offline::Survey;
 
 /// Prints a line of the plan. URLs and errors in `text` come from other machines.
 pub(super) fn row(label: &str, text: &str) -> Result<(), Fatal> {

@@ -1,0 +1,184 @@
+//! Options of the offline commands for the paths of the files, and their progress bar.
+
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::cli::output::print_warnings;
+use crate::exit::{Exit, Fatal};
+use crate::server::managed::CONFIG_FILE;
+use replica::node::offline::Files;
+use settings::{Config, Flag, Loaded, Sources, environment, load_with};
+
+/// The files of a stopped node. The defaults are those of the daemon.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeFiles {
+    /// The node's directory, as for `mmapd init` and `mmapd join`
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["db", "log"])]
+    dir: Option<PathBuf>,
+    /// A file with settings, as in config.toml; repeat it for more files, and the last one wins
+    #[arg(long, value_name = "FILE")]
+    config: Vec<PathBuf>,
+    /// Id of this node, from 1 on
+    #[arg(long, value_name = "N")]
+    id: Option<String>,
+    /// The database file
+    #[arg(long, value_name = "PATH")]
+    db: Option<String>,
+    /// The directory of the log
+    #[arg(long, value_name = "PATH")]
+    log: Option<String>,
+}
+
+/// The same paths as positional arguments.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Paths {
+    /// The database file
+    #[arg(value_name = "DB", requires = "at_log", conflicts_with_all = ["db", "dir"])]
+    at_db: Option<String>,
+    /// The directory of the log
+    #[arg(value_name = "LOG", conflicts_with = "log")]
+    at_log: Option<String>,
+    #[command(flatten)]
+    node_files: NodeFiles,
+}
+
+impl NodeFiles {
+    /// Loads the settings in effect.
+    pub(crate) fn load(&self) -> Result<Config, Fatal> {
+        self.load_with(None, None, Vec::new())
+    }
+
+    /// Loads the settings for a store that may not exist, with further flags.
+    pub(crate) fn load_any(&self, more: Vec<Flag>) -> Result<Config, Fatal> {
+        self.load_with(None, None, more)
+    }
+
+    /// Loads the settings for a store that is to be created, with further flags.
+    pub(crate) fn load_new(&self, more: Vec<Flag>) -> Result<Config, Fatal> {
+        if let Some(path) = self.generated_config() {
+            let message = format!(
+                "{} belongs to an existing node; move its directory away, or choose an empty --dir",
+                path.display()
+            );
+            return Err(Fatal { exit: Exit::Usage, message });
+        }
+        self.load_with(None, None, more)
+    }
+
+    fn generated_config(&self) -> Option<PathBuf> {
+        self.dir.as_ref().map(|dir| dir.join(CONFIG_FILE)).filter(|path| path.exists())
+    }
+
+    fn config_files(&self) -> Vec<PathBuf> {
+        self.config.iter().cloned().chain(self.generated_config()).collect()
+    }
+
+    fn load_with(
+        &self,
+        db: Option<&String>,
+        log: Option<&String>,
+        mut flags: Vec<Flag>,
+    ) -> Result<Config, Fatal> {
+        for (name, key, value) in [
+            ("--id", "node.id", self.id.as_ref()),
+            ("--db", "storage.db", self.db.as_ref()),
+            ("--log", "storage.log", self.log.as_ref()),
+            ("DB", "storage.db", db),
+            ("LOG", "storage.log", log),
+        ] {
+            flags.extend(value.map(|text| Flag::key(name, key, text)));
+        }
+        let sources = Sources { files: self.config_files(), env: environment(), flags };
+        // The store stays accessible if a managed TLS file is corrupt.
+        let loaded = load_with(&sources, &mut |_| false)?;
+        print_warnings(&loaded.warnings);
+        Ok(match &self.dir {
+            Some(dir) => relocate(in_directory(&loaded, dir), dir),
+            None => loaded.config,
+        })
+    }
+}
+
+/// The settings with the store in `dir`, unless they name another place for it.
+pub(crate) fn in_directory(loaded: &Loaded, dir: &Path) -> Config {
+    let mut config = loaded.config.clone();
+    for (key, path, name) in [
+        ("storage.db", &mut config.storage.db, "db.mmapd"),
+        ("storage.log", &mut config.storage.log, "log"),
+    ] {
+        if loaded.origin(key) == "default" {
+            *path = dir.join(name);
+        }
+    }
+    config
+}
+
+/// A generated config file has absolute paths. In a directory that was moved or copied, they would
+/// lead to the original's files.
+fn relocate(mut config: Config, dir: &Path) -> Config {
+    let Config { storage, tls, .. } = &mut config;
+    let is_generated = tls.managed && tls.key.ends_with("tls/node.key") && dir.join("tls").is_dir();
+    if is_generated && let Some(original) = tls.key.ancestors().nth(2).map(Path::to_owned) {
+        for path in [&mut storage.db, &mut storage.log, &mut tls.cert, &mut tls.key, &mut tls.ca] {
+            if let Ok(inside) = path.strip_prefix(&original) {
+                *path = dir.join(inside);
+            }
+        }
+    }
+    config
+}
+
+impl Paths {
+    pub(crate) fn config_files(&self) -> Vec<PathBuf> {
+        self.node_files.config_files()
+    }
+
+    /// Loads the settings, then opens and locks the files.
+    pub(crate) fn open(&self) -> Result<(Config, Files), Fatal> {
+        let config =
+            self.node_files.load_with(self.at_db.as_ref(), self.at_log.as_ref(), Vec::new())?;
+        let files = Files::open(&config.storage.db, &config.storage.log)?;
+        Ok((config, files))
+    }
+}
+
+/// A progress bar on standard error. It is hidden if that is not a terminal.
+pub(crate) fn bar(steps: u64, what: &'static str) -> ProgressBar {
+    let terminal = io::stderr().is_terminal();
+    let target = if terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let style = ProgressStyle::with_template("{msg} {wide_bar} {percent}% {eta}");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::with_draw_target(Some(steps), target).with_style(style).with_message(what)
+}
+
+/// A reader that advances the progress bar.
+pub(crate) struct Counted {
+    pub(crate) input: Box<dyn Read>,
+    pub(crate) progress: ProgressBar,
+}
+
+impl Read for Counted {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(into)?;
+        self.progress.inc(read as u64);
+        Ok(read)
+    }
+}
+
+/// Handles the result of writing to standard output. A closed pipe is not a failure: its reader
+/// needed no more.
+pub(crate) fn written(result: io::Result<()>) -> Result<(), Fatal> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        result => {
+            result.map_err(|error| Fatal::failure(format!("the output cannot be written: {error}")))
+        }
+    }
+}
+
+/// Standard output with a large buffer.
+pub(crate) fn stdout() -> io::BufWriter<impl Write> {
+    io::BufWriter::with_capacity(1 << 16, io::stdout().lock())
+}

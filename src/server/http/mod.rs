@@ -1,0 +1,104 @@
+//! Joins the REST API and etcd's API into one router, and serves it on a node's listeners.
+
+mod probes;
+mod router;
+
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio::runtime;
+use tokio::sync::watch;
+
+use credentials::Credentials;
+use credentials::auth::Port;
+use mmapd_http::connection::{ConnectionAcceptor, accept};
+use replica::node::Handle;
+use replica::node::bootstrap::Waiting;
+use replica::tasks;
+use rest::routes::waiting;
+use router::router;
+use service::admission::Memory;
+use service::{RequestContext, Resources};
+use settings::Config;
+
+pub(crate) use etcd_api::right_of as etcd_right;
+pub(crate) use mmapd_http::connection::BEYOND_LIMIT;
+pub use mmapd_http::connection::Listeners;
+pub use probes::Probes;
+pub use rest::{app_openapi, client_openapi, openapi};
+
+/// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
+/// caller limits how long that may take.
+pub async fn serve(
+    listener: TcpListener,
+    handle: Handle,
+    config: Config,
+    resources: Resources,
+    stopping: watch::Receiver<bool>,
+) {
+    let mut listeners = Listeners::default();
+    listeners.add(listener, Port::Shared, &resources.credentials.certificates);
+    serve_apart(listeners, handle, config, resources, stopping, None).await;
+}
+
+/// Like [`serve`], with the connections of clients on the runtime `clients`. Those of nodes stay on
+/// the runtime of the caller.
+pub async fn serve_apart(
+    listeners: Listeners,
+    handle: Handle,
+    config: Config,
+    resources: Resources,
+    stopping: watch::Receiver<bool>,
+    clients: Option<&runtime::Handle>,
+) {
+    if let Some(identity) = resources.credentials.certificates.now() {
+        identity.warn_of_plain();
+    }
+    resources.credentials.access.current().warn();
+    let context = RequestContext::new(handle.clone(), config, resources.clone());
+    let mut acceptor = ConnectionAcceptor::new(
+        &context.config,
+        router(context.clone()),
+        Arc::clone(&resources.memory),
+    );
+    acceptor.availability = handle.availability();
+    let node = handle.clone();
+    acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
+    let refresh_task = tasks::spawn(acceptor.members.clone().refresh_forever(handle.clone()));
+    let accounts_task = tasks::spawn(service::accounts::maintain(context.clone()));
+    let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));
+    let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
+    let restore_task = tasks::spawn(service::events::record_restore(context.clone()));
+    let reachability_task = tasks::spawn(service::reachability::wait(context.clone()));
+    let health_task = tasks::spawn(service::health::watch(context.clone()));
+    let graceful =
+        accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
+            .await;
+    refresh_task.abort();
+    accounts_task.abort();
+    settings_task.abort();
+    publish_task.abort();
+    restore_task.abort();
+    reachability_task.abort();
+    health_task.abort();
+    // Streams from peers never end by themselves, and requests in flight may wait for what they
+    // deliver. So they are closed once the requests are finished.
+    let drained = async {
+        service::admission::drain(&context).await;
+        handle.end_streams();
+    };
+    tokio::join!(graceful.shutdown(), drained);
+}
+
+/// Answers requests on a node that has not joined a cluster yet, until `stopping` turns true.
+pub async fn serve_waiting(
+    listeners: Listeners,
+    waiting: Arc<Waiting>,
+    config: Config,
+    credentials: Credentials,
+    stopping: watch::Receiver<bool>,
+) {
+    let router = waiting::router(waiting, &config, credentials.access.clone());
+    let acceptor = ConnectionAcceptor::new(&config, router, Memory::new(&config));
+    accept(listeners, &config, &credentials, &acceptor, stopping, None).await.shutdown().await;
+}
