@@ -9,14 +9,12 @@ import sys
 from collections.abc import Iterator
 
 from deploy.packages import build
-from tests.docs.docs_check import DEFINITION, LINK, ROOT, RUNBOOK, anchors, prose, slug
+from tests.docs.docs_check import DEFINITION, LINK, ROOT, anchors, prose, slug
 
 MAX_PAGES = 24
 # Counted like `wc -w`, with examples and tables.
 MAX_WORDS = 30_000
 RELEASED = "tests/docs/released-links.txt"
-FINDINGS = "crates/service/src/health/checks/findings.rs"
-ALARMS = "crates/service/src/health/checks/alarms.rs"
 SOURCES = ["src/**/*.rs", "crates/*/src/**/*.rs", "crates/dashboard/page/**/*.ts*", "deploy/**/*", "openapi/*.json", "config.toml"]
 # A message names a section as in: see "Title" in docs/page.md
 REFERENCE = re.compile(r"""(?:\\?"([^"\\\n]+)\\?" in (?:mmapd's )?)?((?:docs/[\w-]+|deploy/README)\.md)(?:#([\w-]+))?""")
@@ -73,20 +71,5 @@ def dead_links(files: dict[str, bytes]) -> Iterator[str]:
                     yield f"{page}:{number}: {link} does not resolve in the packaged manual"
 
 
-def findings() -> Iterator[str]:
-    """Each finding of `mmapctl health` links to a section of the runbook. Unless it is an alarm, the section names it."""
-    sections = {slug(text.partition("\n")[0]): text for text in re.split(r"\n##+ ", read(RUNBOOK))}
-    kinds = re.findall(r'(?m)^ +[A-Z_]+ "([\w-]+)" "([\w-]+)",$', read(FINDINGS))
-    alarms = re.findall(r'Alarm::(\w+) => [{(\s]+"([\w-]+)",', read(ALARMS))
-    if not kinds or not alarms:
-        yield f"found no findings in {FINDINGS} or {ALARMS}"
-    for name, anchor in kinds:
-        if f"`{name}`" not in sections.get(anchor, ""):
-            yield f"{RUNBOOK}: no section #{anchor} explains the finding {name}"
-    for name, anchor in alarms:
-        if anchor not in sections:
-            yield f"{RUNBOOK}: there is no section #{anchor} for the alarm {name}"
-
-
 if __name__ == "__main__":
-    sys.exit("\n".join([*size(), *released_links(), *current_links(), *dead_links(build.documents()), *findings()]) or 0)
+    sys.exit("\n".join([*size(), *released_links(), *current_links(), *dead_links(build.documents())]) or 0)

@@ -8,6 +8,7 @@ pub mod encoding;
 pub mod enrollment;
 pub mod events;
 pub mod exported;
+pub mod findings;
 pub mod headers;
 pub mod health;
 pub mod jwt;

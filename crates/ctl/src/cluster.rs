@@ -9,23 +9,12 @@ use tokio::time::timeout;
 use super::endpoints::parse_time;
 use super::show;
 use super::{Common, Failure, Output, program};
+use api::findings::Kind;
 use api::show_duration;
 use client::{HealthFinding, Program, Programs, Role};
 
 /// How long to wait for the status of a node. After that it is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The findings with which a member responds, but cannot store writes or serve its clients.
-const DISABLING: [&str; 9] = [
-    "no-space",
-    "files-displaced",
-    "log-lost",
-    "log-damaged",
-    "database-damaged",
-    "database-rebuilding",
-    "not-a-member",
-    "member-too-old",
-    "member-not-serving",
-];
 
 /// The state of a node that does not respond. Scripts get the word of earlier releases.
 pub(super) fn unreachable(common: &Common, for_scripts: &str) -> String {
@@ -170,6 +159,10 @@ async fn list(common: &Common, all: &Programs) -> Result<(), Failure> {
     table(common, all, &findings)
 }
 
+fn has(findings: &[HealthFinding], kind: Kind, member: u64) -> bool {
+    findings.iter().any(|found| found.name == kind.name && found.member == Some(member))
+}
+
 fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<(), Failure> {
     if common.output == Output::Json {
         return show::json(all);
@@ -177,9 +170,7 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
     let row = |it: &Program| {
         let (version, answers) = (version(it), it.answers);
         let it = &it.member;
-        let fault = DISABLING.into_iter().find(|name| {
-            findings.iter().any(|found| found.name == *name && found.member == Some(it.id))
-        });
+        let fault = Kind::all().find(|kind| kind.effect.is_some() && has(findings, *kind, it.id));
         // A new leader counts from 0 for a member that has not responded to it yet.
         let lag = it.lag.filter(|_| answers != Some(false) || it.match_index != Some(0));
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));
@@ -189,7 +180,7 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
             role(it.role),
             match (answers, fault) {
                 (Some(false), _) => unreachable(common, "silent"),
-                (_, Some(fault)) => fault.into(),
+                (_, Some(fault)) => fault.name.into(),
                 (Some(true), None) => "ok".into(),
                 (None, None) => "-".into(),
             },

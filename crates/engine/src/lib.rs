@@ -9,7 +9,6 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
-mod alarm;
 mod archive_log;
 mod backlog;
 pub mod bootstrap;
@@ -31,7 +30,7 @@ pub use self::core::duplicate::refuse_duplicate;
 pub use self::core::sweep::HistoryLimits;
 pub use self::core::{Core, CoreOptions, StepTimer, peak_dirty_bytes};
 pub use accounts::AccountsMirror;
-pub use alarm::Alarm;
+pub use api::findings::Alarm;
 pub use archive_log::ArchiveLog;
 pub use backlog::Backlog;
 pub use forwarding::{decode_reply, encode_reply};

@@ -21,9 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use crate::alarm::Alarm;
 use crate::messages::Channel;
 use crate::messages::{APPLY_LAG_MAX, Actions, Outgoing};
+use api::findings::Alarm;
 use raft::message::{Input, NodeHealth};
 use raft::types::{EntryKind, Index, NodeId};
 use store::StoreError;

@@ -139,9 +139,7 @@ pub(crate) async fn scrape(
 ) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let alarms = cluster::alarms(&context);
-    let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
-    metrics::install().alarms.set(&raised);
+    metrics::install().alarms.set(&cluster::alarms(&context));
     metrics::install().client_memory.set(metrics::lossy(admission::memory(&context).held()));
     metrics::install().memory_waiters.set(metrics::lossy(admission::memory(&context).waiting()));
     let mut text = metrics::render();

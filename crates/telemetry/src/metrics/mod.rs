@@ -26,6 +26,7 @@ use metrics_exporter_prometheus::{
 };
 use metrics_process::Collector;
 
+use api::findings::Alarm;
 pub use api::{COMMIT, VERSION};
 pub use backup::BackupMetrics;
 pub use health::render_health;
@@ -62,34 +63,6 @@ const CHECKPOINT_DURATION: &str = "mmapd_db_checkpoint_duration_seconds";
 const COMPACTION_DURATION: &str = "mmapd_db_compaction_duration_seconds";
 const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
-
-/// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 24] = [
-    "quota",
-    "audit",
-    "tokens-differ",
-    "settings-differ",
-    "no-space",
-    "files-displaced",
-    "log-damaged",
-    "log-lost",
-    "database-damaged",
-    "database-rebuilding",
-    "disk-damage",
-    "digest-mismatch",
-    "entries-replaced",
-    "not-a-member",
-    "foreign-member",
-    "duplicate-member",
-    "other-cluster",
-    "peer-silent",
-    "snapshot-refused",
-    "learner-stalled",
-    "apply-lag",
-    "clock-differs",
-    "history-short",
-    "backup",
-];
 
 const BUCKETS: [(&str, &[f64]); 7] = [
     (COMMIT_LATENCY, &SYNC_SECONDS),
@@ -451,16 +424,16 @@ impl SettingsMetrics {
 }
 
 #[derive(Clone, Debug)]
-pub struct AlarmMetrics([(&'static str, Gauge); ALARMS.len()]);
+pub struct AlarmMetrics([(Alarm, Gauge); Alarm::ALL.len()]);
 
 impl AlarmMetrics {
     fn register(r: &Declare<'_>) -> Self {
         let help = "1 while the node raises this alarm (alarms of /v1/status), else 0";
-        Self(ALARMS.map(|alarm| (alarm, r.gauge("mmapd_alarm", help, &[("alarm", alarm)]))))
+        Self(Alarm::ALL.map(|it| (it, r.gauge("mmapd_alarm", help, &[("alarm", it.as_str())]))))
     }
 
     /// Sets the raised alarms and clears all others.
-    pub fn set(&self, raised: &[&str]) {
+    pub fn set(&self, raised: &[Alarm]) {
         for (alarm, gauge) in &self.0 {
             gauge.set(u32::from(raised.contains(alarm)));
         }

@@ -97,7 +97,8 @@ fn every_promised_name_is_there_from_the_first_scrape_with_help_and_type() {
 fn every_alarm_is_a_series_that_comes_and_goes() {
     let registry = fresh();
     let raised = |text: &str| -> Vec<&str> {
-        ALARMS
+        Alarm::ALL
+            .map(Alarm::as_str)
             .into_iter()
             .filter(|alarm| {
                 let series = format!("mmapd_alarm{{alarm=\"{alarm}\"}} ");
@@ -107,9 +108,9 @@ fn every_alarm_is_a_series_that_comes_and_goes() {
             .collect()
     };
     assert!(raised(&registry.render()).is_empty());
-    registry.metrics.alarms.set(&["disk-damage", "no-space"]);
+    registry.metrics.alarms.set(&[Alarm::DiskDamage, Alarm::NoSpace]);
     assert_eq!(raised(&registry.render()), ["no-space", "disk-damage"]);
-    registry.metrics.alarms.set(&["quota"]);
+    registry.metrics.alarms.set(&[Alarm::Quota]);
     assert_eq!(raised(&registry.render()), ["quota"]);
 }
 

@@ -1,79 +1,12 @@
 //! Turns the members' alarms into findings.
 
 use super::capacity::describe_disk;
-use super::findings::{self, Findings, Kind, about};
+use super::findings::{Findings, about};
 use super::{Facts, Report, members};
+use api::findings::{self, Alarm, Kind};
 use api::health::HealthFinding;
 use api::health::Severity::{Advice, Failure};
 use files::printable_shell_word;
-use replica::node::Alarm;
-
-/// The alarm's section of the runbook, and a predicate for the node that raises it.
-fn describe(alarm: Alarm) -> (&'static str, &'static str) {
-    match alarm {
-        Alarm::Quota => (
-            "mmapdwritesfull",
-            "rejects writes, because of storage.quota or because etcd's NOSPACE alarm was raised",
-        ),
-        Alarm::Audit => ("mmapdauditlog", "cannot write its audit log"),
-        Alarm::TokensDiffer => {
-            ("files-that-differ-between-nodes", "has a different tokens file than another member")
-        }
-        Alarm::SettingsDiffer => {
-            ("mmapdsettingsdiffer", "disagrees with another member about a cluster setting")
-        }
-        Alarm::LogDamaged => ("mmapddamagestays", "is fetching corrupt log entries from its peers"),
-        Alarm::LogLost => ("mmapddamagestays", "has lost log entries, or its disk was rolled back"),
-        Alarm::DatabaseDamaged => {
-            ("mmapddamagefound", "has a corrupt database, and no peer can replace it")
-        }
-        Alarm::DatabaseRebuilding => {
-            ("mmapddatabaselost", "is rebuilding its database, and serves no reads")
-        }
-        Alarm::DiskDamage => ("mmapddiskdamage", "found corruption in its last scrub"),
-        Alarm::DigestMismatch => ("mmapdstatesdiffer", "has a different state than the majority"),
-        Alarm::EntriesReplaced => {
-            ("mmapdentriesreplaced", "reports that acknowledged writes are gone from the cluster")
-        }
-        Alarm::NotAMember => (
-            "mmapdnodewithoutleader",
-            "was removed, or has a different data directory than the cluster expects",
-        ),
-        Alarm::ForeignMember => (
-            "mmapdnodewithoutleader",
-            "hears from a member that has a different data directory than the cluster expects",
-        ),
-        Alarm::DuplicateMember => {
-            ("mmapdduplicatemember", "has refused a copy of a member in the last ten minutes")
-        }
-        Alarm::PeerSilent => ("mmapdmemberdown", "has found a member unreachable for five seconds"),
-        Alarm::SnapshotRefused => {
-            ("mmapdsnapshotsrepeat", "has sent three snapshots that a member rejected")
-        }
-        Alarm::LearnerStalled => {
-            ("mmapdlearnerstalled", "has a learner whose promotion to voter is overdue")
-        }
-        Alarm::ApplyLag => ("mmapdapplylags", "has not applied a committed entry for ten seconds"),
-        Alarm::ClockDiffers => ("clocks-that-differ", "has a different time than the leader"),
-        Alarm::HistoryShort => {
-            ("short-history", "has dropped changes that are younger than storage.history_age")
-        }
-        Alarm::Backup => ("mmapdbackupfailing", "reports that continuous backups are failing"),
-        Alarm::FilesDisplaced => (
-            "mmapdfilesdisplaced",
-            "acknowledges no writes, because its data files were deleted, replaced or hidden by a \
-             mount",
-        ),
-        Alarm::NoSpace => ("mmapddiskfull", "has a full disk"),
-        Alarm::OtherCluster => {
-            ("mmapdothercluster", "finds nodes of another cluster at the addresses of members")
-        }
-    }
-}
-
-pub(super) fn kind(alarm: Alarm) -> Kind<'static> {
-    Kind { name: alarm.as_str(), section: describe(alarm).0 }
-}
 
 /// Whether the other checks have measured what the alarm is about. They name the member at fault,
 /// and notice a repair before the alarm does.
@@ -103,13 +36,14 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     for (id, report, name, alarm) in raised {
         let Some(alarm) = alarm else {
             let observed = format!("Node {id} raises an alarm that only a newer release knows.");
-            found.add(Failure, Kind { name, ..findings::VERSIONS_DIFFER }, Some(id), observed);
+            let kind = Kind { name, remedy: None, ..findings::VERSIONS_DIFFER };
+            found.add(Failure, kind, Some(id), observed);
             continue;
         };
-        let mut sentences = vec![format!("Node {id} {}.", describe(alarm).1)];
+        let mut sentences = vec![format!("Node {id} {}.", alarm.observed())];
         sentences.extend(details(report, alarm));
         let severity = if alarm == Alarm::HistoryShort { Advice } else { Failure };
-        let finding = found.add(severity, kind(alarm), Some(id), sentences.join(" "));
+        let finding = found.add(severity, alarm.kind(), Some(id), sentences.join(" "));
         if alarm == Alarm::DiskDamage {
             finding.command = command_at(facts, report, "scrub");
         }

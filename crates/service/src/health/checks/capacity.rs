@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::findings::{self, Findings, about};
-use super::{Facts, StoredFacts, alarms};
+use super::findings::{Findings, about};
+use super::{Facts, StoredFacts};
 use crate::auth::quoted;
+use api::findings::{self, Alarm};
 use api::health::DiskSpace;
 use api::health::Severity::{Advice, Failure, Unknown};
 use api::units::approximate_size;
 use api::{show_duration, show_size};
 use files::printable_shell_word;
-use replica::node::Alarm;
 use state::Quota;
 
 /// A disk is low if less than a tenth of it is free, and less than this.
@@ -83,7 +83,7 @@ fn check_quota(facts: &Facts, stored: &StoredFacts, found: &mut Findings) {
     let finding = match (facts.is_raised(Alarm::Quota), is_near) {
         (true, true) => {
             let observed = format!("{usage}, so writes are rejected.");
-            found.add(Failure, alarms::kind(Alarm::Quota), None, observed)
+            found.add(Failure, Alarm::Quota.kind(), None, observed)
         }
         (false, true) => found.add(Advice, findings::QUOTA_NEAR, None, format!("{usage}.")),
         (_, false) => return,
@@ -147,6 +147,6 @@ fn explain_short_history(facts: &Facts, stored: &StoredFacts, found: &mut Findin
     let raised = doubled(stored.history_bytes.max(written));
     let fits =
         facts.observed().flat_map(|(_, it)| it.disks.first()).all(|it| it.free_bytes > raised);
-    found.add(Advice, alarms::kind(Alarm::HistoryShort), None, observed).command =
+    found.add(Advice, Alarm::HistoryShort.kind(), None, observed).command =
         facts.set_command("storage.history_bytes", &show_size(raised)).filter(|_| fits);
 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::findings::{self, Findings};
-use super::{Facts, alarms};
+use super::Facts;
+use super::findings::Findings;
 use crate::cluster_settings::HIDDEN;
+use api::findings::{self, Alarm};
 use api::health::Observations;
 use api::health::Severity::{Advice, Failure};
 use api::units::{parse_duration, parse_size};
-use replica::node::Alarm;
 
 /// Values that are not equal on all members.
 struct Disagreement<'a> {
@@ -76,10 +76,9 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     for (name, it) in differing_settings(facts, |it| &it.cluster_settings) {
         if facts.stored.as_ref().is_ok_and(|stored| !stored.setting_names.contains(name)) {
             let observed = format!("The members disagree about {name}: {}.", it.listing);
-            found.add(Failure, alarms::kind(Alarm::SettingsDiffer), it.outlier, observed).command =
-                facts
-                    .set_command(name, it.usual)
-                    .filter(|_| it.usual != HIDDEN && !it.usual_keeps_less);
+            found.add(Failure, Alarm::SettingsDiffer.kind(), it.outlier, observed).command = facts
+                .set_command(name, it.usual)
+                .filter(|_| it.usual != HIDDEN && !it.usual_keeps_less);
         }
     }
     for (name, it) in differing_settings(facts, |it| &it.raft_settings) {
@@ -89,6 +88,6 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let files = facts.observed().map(|(id, it)| (id, it.tokens_file.as_deref().unwrap_or("none")));
     if let Some(Disagreement { outlier, listing, .. }) = compare(facts, files) {
         let observed = format!("The members' tokens files have different digests: {listing}.");
-        found.add(Failure, alarms::kind(Alarm::TokensDiffer), outlier, observed);
+        found.add(Failure, Alarm::TokensDiffer.kind(), outlier, observed);
     }
 }

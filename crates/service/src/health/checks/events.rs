@@ -1,7 +1,8 @@
 //! Incidents that nobody has acknowledged.
 
 use super::Facts;
-use super::findings::{Findings, RESTORE_POINTS_LOST, RESTORED};
+use super::findings::Findings;
+use api::findings::{RESTORE_POINTS_LOST, RESTORED};
 use api::health::Severity;
 use api::moment;
 use state::EventKind;

@@ -1,10 +1,10 @@
 //! Checks the quorum, the leader and each member's contact with it.
 
-use super::findings::{self, Findings};
+use super::findings::Findings;
 use super::{Facts, ListedNode, Report};
 use api::answers::Member;
+use api::findings::{self, Alarm, Effect};
 use api::health::Severity::{Advice, Failure, Unknown};
-use replica::node::Alarm;
 
 /// Under full load, a healthy follower can be tens of thousands of entries behind.
 const LAG_MAX: u64 = 100_000;
@@ -39,15 +39,9 @@ pub(super) fn has_unaffected_quorum(facts: &Facts) -> bool {
 fn committing_voters(facts: &Facts) -> usize {
     let can_commit = |member: &&Member| {
         let Some(report) = facts.reports.get(&member.id) else { return false };
-        let disabling = [
-            Alarm::NoSpace,
-            Alarm::LogLost,
-            Alarm::LogDamaged,
-            Alarm::NotAMember,
-            Alarm::FilesDisplaced,
-        ];
+        let mut raised = Alarm::ALL.into_iter().filter(|alarm| report.raises(*alarm));
         member.voter
-            && !disabling.into_iter().any(|alarm| report.raises(alarm))
+            && !raised.any(|alarm| alarm.kind().effect == Some(Effect::CannotCommit))
             && report.observed.as_ref().is_none_or(|it| it.unavailable.is_none())
             && !is_cut_off(member, report)
             && !is_too_old(facts, member)

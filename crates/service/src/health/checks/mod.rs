@@ -7,7 +7,6 @@ mod events;
 mod findings;
 mod members;
 mod protection;
-mod remedies;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -19,10 +18,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use api::answers::{ClusterBody, Member, Role, StatusBody};
+use api::findings::Alarm;
 use api::health::{Health, MemberHealth, Observations, Severity, Verdict};
 use api::moment;
 use findings::Findings;
-use replica::node::Alarm;
 use state::Quota;
 use state::events::StoredEvent;
 

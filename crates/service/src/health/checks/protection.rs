@@ -1,10 +1,10 @@
 //! Checks backups, authentication, and the expiry of certificates.
 
-use super::findings::{self, Findings, about};
+use super::findings::{Findings, about};
 use super::{Facts, tokens};
+use api::findings::{self, Alarm};
 use api::health::Severity::{Advice, Failure, Unknown};
 use api::health::Validity;
-use replica::node::Alarm;
 
 const HOUR_MS: u64 = 3_600_000;
 pub(super) const DAY_MS: u64 = 24 * HOUR_MS;

@@ -1,10 +1,10 @@
 //! Checks what a restore would do if all nodes lost their data.
 
 use super::Facts;
-use super::findings::{self, Findings};
+use super::findings::Findings;
 use api::answers::{ArchiveRelation, Archives, ClusterArchive};
+use api::findings::{self, Alarm};
 use api::health::Severity::{Advice, Failure, Unknown};
-use replica::node::Alarm;
 
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let nodes =

@@ -2,12 +2,10 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::findings::ALL;
-use super::remedies::remedy;
 use super::*;
+use api::findings::Kind;
 use api::health::{BackupEvidence, DiskSpace, HealthFinding, RestoreEvidence, Validity};
 use state::Usage;
-use telemetry::metrics::ALARMS;
 
 const NOW: u64 = 1_800_000_000_000;
 const DAY: u64 = 86_400_000;
@@ -196,7 +194,7 @@ fn a_check_that_cannot_run_is_unknown() {
 
 #[test]
 fn every_alarm_is_a_finding() {
-    for alarm in ALARMS.into_iter().chain(["from-the-future"]) {
+    for alarm in Alarm::ALL.map(Alarm::as_str).into_iter().chain(["from-the-future"]) {
         let health = after(|it| {
             it.report(1).observed = None;
             it.raise(1, alarm);
@@ -380,23 +378,27 @@ fn every_finding_is_in_the_manual_and_has_a_section_of_the_runbook() {
     let read = |name| std::fs::read_to_string(docs.join(name)).unwrap();
     let runbook = read("runbook.md");
     let manual = read("runbook.md") + &read("metrics.md");
-    let headings = runbook.lines().filter_map(|line| line.strip_prefix("### "));
-    let anchors: Vec<_> = headings.map(|it| it.to_lowercase().replace(' ', "-")).collect();
-    let alarms = ALARMS.map(|name| alarms::kind(Alarm::parse(name).unwrap()));
-    for kind in ALL.iter().chain(&alarms) {
-        assert!(anchors.iter().any(|it| it == kind.section), "the runbook lacks {kind:?}");
-        assert!(manual.contains(&format!("`{}`", kind.name)), "the manual lacks {kind:?}");
+    let mut sections = BTreeMap::new();
+    for section in runbook.split("\n##") {
+        let (heading, text) = section.split_once('\n').unwrap_or((section, ""));
+        sections
+            .insert(heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-"), text);
+    }
+    for kind in Kind::all() {
+        let section = sections.get(kind.section).unwrap_or_else(|| panic!("no section: {kind:?}"));
+        // Alarms may be listed with the metrics instead.
+        let text = if Alarm::parse(kind.name).is_some() { manual.as_str() } else { section };
+        assert!(text.contains(&format!("`{}`", kind.name)), "not explained: {kind:?}");
     }
 }
 
 /// `tests/docs` checks the manual's commands against the programs.
 #[test]
-fn every_finding_has_a_remedy_whose_commands_are_in_the_manual() {
+fn commands_in_remedies_are_in_the_manual() {
     let pages = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs"));
     let read = |page: std::fs::DirEntry| std::fs::read_to_string(page.path()).ok();
     let manual: String = pages.unwrap().flatten().filter_map(read).collect();
-    for name in ALL.iter().map(|kind| kind.name).chain(ALARMS) {
-        let remedy = remedy(name).unwrap_or_else(|| panic!("{name} has no remedy"));
+    for remedy in Kind::all().filter_map(|kind| kind.remedy) {
         for command in remedy.split('`').skip(1).step_by(2) {
             assert!(manual.contains(command), "the manual lacks `{command}`");
         }

@@ -2,10 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::findings::{self, Findings, about};
-use super::{Facts, alarms};
+use super::Facts;
+use super::findings::{Findings, about};
+use api::findings::{self, Alarm};
 use api::health::Severity::Failure;
-use replica::node::Alarm;
 
 /// The same as for the alarm `clock-differs`.
 const CLOCK_DIFFERENCE_MAX_MS: i64 = 5000;
@@ -80,6 +80,6 @@ fn check_clocks(facts: &Facts, found: &mut Findings) {
         let difference = about(ms.unsigned_abs());
         let observed =
             format!("The clock of node {id} is {difference} {direction} node {other}'s.");
-        found.add(Failure, alarms::kind(Alarm::ClockDiffers), Some(id), observed);
+        found.add(Failure, Alarm::ClockDiffers.kind(), Some(id), observed);
     }
 }

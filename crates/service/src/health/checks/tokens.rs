@@ -1,9 +1,10 @@
 //! Checks the expiry of tokens, and the keys of JWT issuers.
 
 use super::StoredFacts;
-use super::findings::{self, Findings, about};
+use super::findings::{Findings, about};
 use super::protection::{DAY_MS, expiry};
 use crate::auth::quoted;
+use api::findings;
 use api::health::Severity::{Advice, Failure};
 use credentials::auth::ExpiringKind;
 use files::printable_shell_word;
