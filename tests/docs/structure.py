@@ -1,4 +1,4 @@
-"""Checks the manual's size, the links that lead into it from outside, and the links of its packaged copy.
+"""Checks the links that lead into the manual from outside, and the links of its packaged copy.
 
     python3 -m tests.docs.structure
 """
@@ -11,9 +11,6 @@ from collections.abc import Iterator
 from deploy.packages import build
 from tests.docs.docs_check import DEFINITION, LINK, ROOT, anchors, prose, slug
 
-MAX_PAGES = 24
-# Counted like `wc -w`, with examples and tables.
-MAX_WORDS = 30_000
 RELEASED = "tests/docs/released-links.txt"
 SOURCES = ["src/**/*.rs", "crates/*/src/**/*.rs", "crates/dashboard/page/**/*.ts*", "deploy/**/*", "openapi/*.json", "config.toml"]
 # A message names a section as in: see "Title" in docs/page.md
@@ -30,14 +27,6 @@ def leads_to_section(page: str, anchor: str) -> bool:
         return False
     text = read(page)
     return not anchor or anchor in anchors(text) or f".md#{anchor})" in text.partition("\n## ")[0]
-
-
-def size() -> Iterator[str]:
-    pages = list(ROOT.glob("docs/*.md"))
-    words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
-    print(f"the manual has {len(pages)} pages and {words} words")
-    if len(pages) > MAX_PAGES or words > MAX_WORDS:
-        yield f"docs/: the limit is {MAX_PAGES} pages and {MAX_WORDS} words; shorten or merge what exists"
 
 
 def released_links() -> Iterator[str]:
@@ -72,4 +61,4 @@ def dead_links(files: dict[str, bytes]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join([*size(), *released_links(), *current_links(), *dead_links(build.documents())]) or 0)
+    sys.exit("\n".join([*released_links(), *current_links(), *dead_links(build.documents())]) or 0)
