@@ -16,7 +16,8 @@ use mmapd_http::request::policy::{Audience, Policy};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::routing::{BoxHandler, layered};
 use replica::node::RoleName;
-use service::{ApiError, RequestContext, cluster};
+use service::cluster::{Readiness, readiness};
+use service::{ApiError, RequestContext};
 
 pub(super) fn routes() -> [(&'static str, BoxHandler); 4] {
     [
@@ -47,7 +48,7 @@ async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, 
     let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
     let is_raised = |(kind, excluded)| has_alarm(&context, kind) && !has(excluded);
     let is_healthy = has("serializable=true")
-        || cluster::readiness(&context, false).is_ok() && !alarms.into_iter().any(is_raised);
+        || readiness(&context, Readiness::CaughtUp).is_ok() && !alarms.into_iter().any(is_raised);
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(json!({"health": is_healthy.to_string()}))))
 }
@@ -58,7 +59,7 @@ async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, HttpE
     let passes = match uri.path() {
         "/livez/serializable_read" => true,
         "/readyz/serializable_read" => context.node().is_readable(),
-        "/readyz/linearizable_read" => cluster::readiness(&context, false).map(|_| true)?,
+        "/readyz/linearizable_read" => readiness(&context, Readiness::CaughtUp).map(|_| true)?,
         "/readyz/data_corruption" => !has_alarm(&context, AlarmType::Corrupt),
         "/readyz/non_learner" => context.node().status().role != RoleName::Learner,
         _ => return Err(ApiError::NotFound("there is no such check".into()).into()),
@@ -81,7 +82,7 @@ pub(super) async fn check(
         )
         .into());
     }
-    let status = cluster::readiness(&call, false)
+    let status = readiness(&call, Readiness::CaughtUp)
         .map_or(ServingStatus::NotServing, |_| ServingStatus::Serving);
     Ok(call.reply(&HealthCheckResponse { status }))
 }

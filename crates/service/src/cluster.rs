@@ -120,39 +120,53 @@ pub async fn from_leader(context: &RequestContext) -> ClusterBody {
     }
 }
 
-/// The checks of `/readyz`, each on a line, if all pass.
-pub fn readiness(context: &RequestContext, wants_leader: bool) -> Result<String, ApiError> {
+/// A condition of readiness. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Readiness {
+    /// Enough for stale reads.
+    NotDraining,
+    LeaderKnown,
+    /// What probes require by default.
+    CaughtUp,
+    Leader,
+}
+
+/// Decides the readiness probes of both APIs. Returns the names of the checks, if all pass.
+pub fn readiness(
+    context: &RequestContext,
+    wanted: Readiness,
+) -> Result<Vec<&'static str>, ApiError> {
+    let needs_peers = wanted > Readiness::NotDraining;
     admission::check_cluster(context)?;
-    if let Some(why) = context.admission_obstacle.get() {
+    if needs_peers && let Some(why) = context.admission_obstacle.get() {
         return Err(ApiError::NoCluster(why));
     }
     admission::check_available(context)?;
     let status = context.handle.status();
     let checks = [
-        ("not draining", !context.handle.is_draining()),
-        ("leader known", status.leader.is_some()),
-        ("caught up", status.caught_up),
-        ("is the leader", !wants_leader || status.role == RoleName::Leader),
+        (Readiness::NotDraining, "not draining", !context.handle.is_draining()),
+        (Readiness::LeaderKnown, "leader known", status.leader.is_some()),
+        (Readiness::CaughtUp, "caught up", status.caught_up),
+        (Readiness::Leader, "is the leader", status.role == RoleName::Leader),
     ];
-    let mut text = String::new();
-    for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
-        text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
-    }
-    let Some((name, _)) = checks.iter().find(|(_, good)| !good) else {
-        if let Some(why) = context.administrator_obstacle.get() {
-            return Err(ApiError::Draining(format!("not ready: {why}")));
+    let checks = checks.into_iter().filter(|(check, ..)| *check <= wanted);
+    let not_ready = |why: String| ApiError::Draining(format!("not ready: {why}"));
+    let Some((failed, name, _)) = checks.clone().find(|(.., passes)| !passes) else {
+        let obstacles = [&context.administrator_obstacle, &context.reachability_obstacle];
+        if needs_peers && let Some(why) = obstacles.iter().find_map(|it| it.get()) {
+            return Err(not_ready(why));
         }
-        return Ok(text);
+        return Ok(checks.map(|(_, name, _)| name).collect());
     };
     let errors = context.handle.peer_errors().into_iter();
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
-    Err(match *name {
-        "leader known" => {
+    Err(match failed {
+        Readiness::LeaderKnown => {
             let hint = recovery_hint(&context.handle, &context.config);
             let hint = hint.map(|it| format!(". {it}")).unwrap_or_default();
             ApiError::NoCluster(format!("this node knows no leader{errors}{hint}"))
         }
-        "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
-        _ => ApiError::Draining(format!("not ready: {name}: no")),
+        Readiness::CaughtUp => not_ready(format!("{name}: no{errors}")),
+        Readiness::NotDraining | Readiness::Leader => not_ready(format!("{name}: no")),
     })
 }

@@ -15,6 +15,7 @@ use mmapd_http::request::parameters::{parameters, query};
 use mmapd_http::request::policy::Audience;
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
+use service::cluster::Readiness;
 use service::{ApiError, RequestContext, admission, cluster, quotas};
 use telemetry::metrics;
 
@@ -102,9 +103,10 @@ pub(crate) async fn readyz(
 ) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     let ReadyzParameters { verbose, exclude, role } = query(request.uri())?;
-    let wants_leader = match role.as_deref() {
-        None => false,
-        Some("leader") => true,
+    let wanted = match role.as_deref() {
+        None if exclude.iter().any(|name| name == "linearizable_read") => Readiness::NotDraining,
+        None => Readiness::CaughtUp,
+        Some("leader") => Readiness::Leader,
         Some(other) => {
             return Err(ApiError::BadRequest(format!(
                 "query parameter \"role\" must be leader, not {other:?}"
@@ -112,16 +114,10 @@ pub(crate) async fn readyz(
             .into());
         }
     };
-    let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
-    let checks = if is_local && !context.node().is_draining() {
-        admission::check_cluster(&context).and_then(|()| admission::check_available(&context))?;
-        "[+] not draining\n".to_owned()
-    } else {
-        let checks = cluster::readiness(&context, wants_leader)?;
-        service::reachability::check(&context)?;
-        checks
-    };
-    Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
+    let checks = cluster::readiness(&context, wanted)?;
+    let shown = checks.into_iter().filter(|_| verbose == Some(true));
+    let lines: String = shown.flat_map(|name| ["[+] ", name, "\n"]).collect();
+    Ok((lines + "ok\n").into_response())
 }
 
 /// Metrics
