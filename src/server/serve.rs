@@ -165,7 +165,6 @@ async fn run(
     if let Some(probes) = &probes {
         probes.show_node(handle.clone(), config.clone(), resources.clone());
     }
-    tasks::spawn(service::accounts::seed(handle.clone(), resources.clone()));
     if is_new && !config.cluster.automatic && config.cluster.id.is_empty() {
         let id = handle.cluster_id();
         tracing::info!("cluster ready; add this to the config file: cluster.id = \"{id}\"");

@@ -11,6 +11,7 @@ pub mod admission;
 pub mod audit;
 pub mod auth;
 pub mod auto_join;
+pub mod background;
 pub mod backup_probe;
 pub mod backups;
 pub(crate) mod catalog;

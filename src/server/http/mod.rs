@@ -14,10 +14,10 @@ use credentials::auth::Port;
 use mmapd_http::connection::{ConnectionAcceptor, accept};
 use replica::node::Handle;
 use replica::node::bootstrap::Waiting;
-use replica::tasks;
 use rest::routes::waiting;
 use router::router;
 use service::admission::Memory;
+use service::background::start_background;
 use service::{RequestContext, Resources};
 use settings::Config;
 
@@ -64,23 +64,12 @@ pub async fn serve_apart(
     acceptor.availability = handle.availability();
     let node = handle.clone();
     acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
-    let refresh_task = tasks::spawn(acceptor.members.clone().refresh_forever(handle.clone()));
-    let accounts_task = tasks::spawn(service::accounts::maintain(context.clone()));
-    let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));
-    let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
-    let restore_task = tasks::spawn(service::events::record_restore(context.clone()));
-    let reachability_task = tasks::spawn(service::reachability::wait(context.clone()));
-    let health_task = tasks::spawn(service::health::watch(context.clone()));
+    let mut background = start_background(&context, &resources);
+    background.spawn(acceptor.members.clone().refresh_forever(handle.clone()));
     let graceful =
         accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
             .await;
-    refresh_task.abort();
-    accounts_task.abort();
-    settings_task.abort();
-    publish_task.abort();
-    restore_task.abort();
-    reachability_task.abort();
-    health_task.abort();
+    drop(background);
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {
