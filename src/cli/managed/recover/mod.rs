@@ -24,6 +24,7 @@ use credentials::pki::PrivateKey;
 use machine::Machine;
 use old_members::OldCluster;
 use raft::types::{Index, LogId, Membership, NodeId};
+use replica::node::bootstrap::RecoveredData;
 use replica::node::offline::restore::{self, Draft, RestoreError};
 use replica::node::offline::{Files, Survey};
 use replica::node::{self, DataDir, Handle, node_ids};
@@ -205,14 +206,13 @@ impl Recovery<'_> {
         let chosen = survivor.filter(|_| source == RecoverySource::Survivor);
         let archived = LogId { index: Index(self.plan.latest().index), ..LogId::default() };
         let roster = self.machine.setup.as_ref().and_then(|_| stored_roster(view));
-        let old = OldCluster {
-            id: format!("{cluster:032x}"),
+        let data = RecoveredData {
             membership,
-            roster: roster.as_ref(),
             survivor: survivor.map(|it| it.identity.node),
             last: chosen.map_or(archived, |it| it.last),
             committed: chosen.map_or(archived, |it| it.committed).index,
         };
+        let old = OldCluster { id: format!("{cluster:032x}"), roster: roster.as_ref(), data };
         old.check(self.machine.credentials.as_ref())
     }
 

@@ -15,7 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 pub use automatic::{Prepare, rejoin, until_replaced};
-pub use engine::bootstrap::{Applicant, Denial, InitialMember, RecoveryReport};
+pub use engine::bootstrap::{
+    Applicant, Denial, InitialMember, Objection, OldMember, RecoveredData, RecoveryReport,
+};
 pub use engine::data_dir::{Joined, MissingData, StartupAction};
 pub use recovery::{
     DraftRecovery, is_survivor, recover, recovery_hint, recovery_report, until_recovery,
