@@ -181,8 +181,6 @@ ROWS = {
               (metric("mmapd_mmap_resident_bytes"), "{{file}}, {{instance}}")),
         graph("Address space", "bytes", "Virtual address space of memory maps, mostly not resident.",
               (metric("mmapd_mmap_mapped_bytes"), "{{file}}, {{instance}}")),
-        graph("Remaps", "none", "In the last hour, because a file outgrew its map.",
-              (per_hour("mmapd_mmap_remaps_total", FILE), "{{file}}, {{instance}}")),
     ],
     "Corruption": [
         graph("Corruption", "none", "In the last hour. Investigate any nonzero value.",

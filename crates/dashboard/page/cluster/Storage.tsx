@@ -42,7 +42,6 @@ function Figures({ statuses }: Props): VNode {
       "Sync p99": latency(quantileMs(0.99, first, last, `mmap_msync_duration_seconds_bucket{file="${name}"`)),
       Synced: size(get("msync_bytes_total")),
       "Failed syncs": count(get("msync_errors_total")),
-      Remaps: count(get("remaps_total")),
     };
   };
   return (

@@ -133,7 +133,6 @@ pub struct Metrics {
 /// The metrics of the log's or the database's mapped files.
 #[derive(Clone, Debug)]
 pub struct FileMetrics {
-    remaps: Counter,
     msyncs: Counter,
     msync_errors: Counter,
     msync_duration: Histogram,
@@ -557,12 +556,9 @@ impl ScrubMetrics {
 impl FileMetrics {
     fn register(r: &Declare<'_>, file: &'static str) -> Self {
         let labels = [("file", file)];
+        let help = "Times a file was mapped again; always 0, because files are mapped once";
+        r.counter("mmapd_mmap_remaps_total", help, &labels).absolute(0);
         Self {
-            remaps: r.counter(
-                "mmapd_mmap_remaps_total",
-                "Times a file was mapped again; always 0, because files are mapped once",
-                &labels,
-            ),
             msyncs: r.counter("mmapd_mmap_msyncs_total", "Syncs that succeeded", &labels),
             msync_errors: r.counter(
                 "mmapd_mmap_msync_errors_total",
@@ -622,11 +618,6 @@ impl FileMetrics {
     /// Subtracts the address space of a released map.
     pub fn unmapped(&self, bytes: u64) {
         self.mapped_bytes.decrement(lossy(bytes));
-    }
-
-    /// Counts a file that outgrew its map and was mapped again.
-    pub fn remapped(&self) {
-        self.remaps.increment(1);
     }
 
     /// Sets how many bytes of the maps are in memory.
