@@ -211,7 +211,7 @@ pub(crate) async fn delete(
         KeyInPath,
         Forwarding,
         ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
-        ("If-None-Match" = Option<String>, Header, description = "a list of `ETag`s"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
         WriteHeaders,
     ),
     request_body(content = Patch, content_type = "application/merge-patch+json"),
