@@ -107,6 +107,8 @@ pub enum ApiError {
     /// A write waited for unfinished deletions until its timeout.
     Postponed,
     NoLeader(&'static str),
+    /// The caller's credentials can be neither confirmed nor rejected.
+    AccountsBehind,
     /// This node has no cluster yet.
     NoCluster(String),
     /// The leadership did not move in time.
@@ -139,10 +141,6 @@ impl ApiError {
     /// The result of a write does not fit its command.
     pub const NOT_UNDERSTOOD: Self =
         Self::OutcomeUnknown("the leader runs another version and did not understand the command");
-
-    /// The caller's credentials can be neither confirmed nor rejected.
-    pub const ACCOUNTS_BEHIND: Self =
-        Self::NoLeader("this node could not confirm the credentials in time; try another node");
 
     pub const NOT_INITIALIZED: Self =
         Self::NoLeader("this node has not received the cluster's state yet");
@@ -178,7 +176,7 @@ impl ApiError {
             Self::NotSatisfiable { .. } => "range-not-satisfiable",
             Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => "overloaded",
             Self::OutOfTime | Self::Postponed => "out-of-time",
-            Self::NoLeader(_) | Self::NoCluster(_) => "no-leader",
+            Self::NoLeader(_) | Self::AccountsBehind | Self::NoCluster(_) => "no-leader",
             Self::NotTransferred(_) => "not-transferred",
             Self::Draining(_) => "draining",
             Self::OutcomeUnknown(_) => "outcome-unknown",
@@ -237,6 +235,9 @@ impl ApiError {
             Self::SupersededCluster => "the client has used a cluster that was restored from this \
                                         one; correct its endpoints, or restart it to go back"
                 .into(),
+            Self::AccountsBehind => {
+                "this node could not confirm the credentials in time; try another node".into()
+            }
             Self::TooSlow => "the body did not arrive in time".into(),
             Self::PreconditionFailed { current: Some(revision), has_weak_tag: false } => {
                 format!("the key is at revision {revision}")
@@ -308,6 +309,7 @@ impl ApiError {
             | Self::TooManyWatches
             | Self::TooManyBytes { .. }
             | Self::NoLeader(_)
+            | Self::AccountsBehind
             | Self::NoCluster(_)
             | Self::NotTransferred(_)
             | Self::Draining(_)
@@ -384,7 +386,7 @@ impl ApiError {
                 "a transaction that writes can read {DELETE_MAX} keys, and return or keep \
                  {WHOLE_MAX} bytes: use smaller ranges"
             )),
-            Applied::AccountsChanged { .. } => Self::ACCOUNTS_BEHIND,
+            Applied::AccountsChanged { .. } => Self::AccountsBehind,
             Applied::Postponed => Self::Postponed,
             Applied::Replayed(first) | Applied::WithoutValues(first) => Self::of(*first),
             Applied::Unknown

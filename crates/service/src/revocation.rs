@@ -58,7 +58,7 @@ impl RequestContext {
         };
         let outcome = self.handle.propose_authorized(request, timeout, &reauthorize).await?;
         if let (Applied::AccountsChanged { .. }, _) = outcome {
-            return Err(rejection.into_inner().unwrap_or(ApiError::ACCOUNTS_BEHIND));
+            return Err(rejection.into_inner().unwrap_or(ApiError::AccountsBehind));
         }
         Ok(outcome)
     }

@@ -130,7 +130,7 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 ///
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
-/// [`ApiError::ACCOUNTS_BEHIND`]: call [`look_up`], and try again.
+/// [`ApiError::AccountsBehind`]: call [`look_up`], and try again.
 pub(crate) fn caller(
     server: &RequestContext,
     access: &AuthStore,
@@ -166,7 +166,7 @@ pub(crate) fn caller(
     if (has_unknown_token || has_unknown_certificate || lacks_accounts)
         && request.extensions().get::<LookedUp>().is_none()
     {
-        return Err(ApiError::ACCOUNTS_BEHIND);
+        return Err(ApiError::AccountsBehind);
     }
     let caller = caller.map_err(|()| refused("unknown credentials"))?;
     if matches!(caller, Caller::Anonymous) && access.is_enabled() && !policy.is_public() {

@@ -232,7 +232,7 @@ impl Exchange {
                 });
                 self.origin = Some(origin);
             }
-            Err(error) if error == ApiError::ACCOUNTS_BEHIND => {
+            Err(ApiError::AccountsBehind) => {
                 return Ok(Admission::AccountsBehind);
             }
             // Probes need no credentials.

@@ -71,7 +71,7 @@ impl ToProblem for ApiError {
                 (StatusCode::TOO_MANY_REQUESTS, "Overloaded")
             }
             Self::OutOfTime | Self::Postponed => (StatusCode::SERVICE_UNAVAILABLE, "Out of time"),
-            Self::NoLeader(_) | Self::NoCluster(_) => {
+            Self::NoLeader(_) | Self::AccountsBehind | Self::NoCluster(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "No leader")
             }
             Self::NotTransferred(_) => (StatusCode::SERVICE_UNAVAILABLE, "Leadership did not move"),
@@ -174,6 +174,7 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
         | ApiError::OutOfTime
         | ApiError::Postponed
         | ApiError::NoLeader(_)
+        | ApiError::AccountsBehind
         | ApiError::NoCluster(_)
         | ApiError::NotTransferred(_)
         | ApiError::Draining(_)
@@ -251,7 +252,9 @@ pub fn write_problem(problem: &Problem, response: &mut Response) {
 /// Adds the unreachable members to the detail, if they may be why there is no leader.
 pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, status: &Status) {
     let unreachable = &status.silent;
-    if !matches!(error, ApiError::NoLeader(_) | ApiError::NoCluster(_)) || unreachable.is_empty() {
+    if !matches!(error, ApiError::NoLeader(_) | ApiError::AccountsBehind | ApiError::NoCluster(_))
+        || unreachable.is_empty()
+    {
         return;
     }
     let voters = status.members.iter().filter(|it| it.voter);

@@ -77,7 +77,7 @@ pub async fn log_in(
         return caller.map(|_| Some(token.into()));
     }
     let user = match verify(context, name, password, left(deadline)).await {
-        Err(ApiError::Unauthenticated) if is_seeding => Err(ApiError::ACCOUNTS_BEHIND),
+        Err(ApiError::Unauthenticated) if is_seeding => Err(ApiError::AccountsBehind),
         verified => verified,
     }?;
     let issued = issue(context, user, deadline).await;
@@ -224,7 +224,7 @@ pub async fn look_up(context: &RequestContext, token: &Hash) -> Result<(), ApiEr
         adopt(context, &catch_up(context, context.config.limits.request_timeout).await?, token)?;
     }
     if is_seeding && context.access.current().account_of(token, wall_ms()).is_none() {
-        return Err(ApiError::ACCOUNTS_BEHIND);
+        return Err(ApiError::AccountsBehind);
     }
     Ok(())
 }
@@ -245,7 +245,7 @@ pub(super) async fn catch_up(
     timeout: Duration,
 ) -> Result<View, ApiError> {
     let view = context.handle.view(Consistency::Linearizable, timeout).await;
-    view.map_err(|_| ApiError::ACCOUNTS_BEHIND)
+    view.map_err(|_| ApiError::AccountsBehind)
 }
 
 fn ttl_ms(context: &RequestContext) -> u64 {
