@@ -2,6 +2,7 @@
 
 use crate::archives::Archives;
 use crate::destination::Destination;
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::recovery::{ArchiveUrl, Inputs, Plan, PlanError, plan};
 use crate::replay::{Point, Target};
@@ -42,7 +43,8 @@ pub fn draft_successor(
     let url = if config.backup.url.is_empty() { ArchiveUrl::Ignored } else { ArchiveUrl::Stored };
     let target = target(recover);
     let cluster = recover.map(|it| it.cluster);
-    let inputs = Inputs { config, survivor, cluster, url, identity: None, target };
+    let identity = (config.backup.identity.as_path(), Identities::SETTING);
+    let inputs = Inputs { config, survivor, cluster, url, identity, target };
     let report = |progress| report(progress, say);
     say("recovering the cluster".into());
     let plan = plan(inputs, &report).map_err(|error| {
@@ -72,10 +74,7 @@ pub fn draft_successor(
 
 /// The errors name options of the command line, which these nodes do not have.
 fn explain(error: impl ToString) -> String {
-    error
-        .to_string()
-        .replace("--identity", "backup.identity")
-        .replace("--revision ", "cluster.recover = CLUSTER_ID@")
+    error.to_string().replace("--revision ", "cluster.recover = CLUSTER_ID@")
 }
 
 fn report(progress: Progress, say: &dyn Fn(String)) {
@@ -109,9 +108,7 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     if dir.inspect()?.restored_archive() == Some(&point) {
         return Ok(());
     }
-    if !backup.identity.as_os_str().is_empty() {
-        archive = archive.with_identity(&backup.identity)?;
-    }
+    archive = archive.with_identity(&backup.identity, Identities::SETTING)?;
     dir.delete_restored()?;
     say(format!("restoring {url}"));
     let restored = restore(dir, config, DEFAULT_BUMP, |draft| {

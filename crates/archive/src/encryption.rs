@@ -67,20 +67,29 @@ fn recipient(key: &str) -> Option<Recipient> {
 }
 
 /// The private keys to decrypt with.
-#[derive(Default)]
-pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+pub(crate) struct Identities {
+    keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    /// The flag or setting with which the user provides them, for errors.
+    option: &'static str,
+}
 
 impl Identities {
-    /// No error quotes the path, because it may be the key itself.
-    pub(crate) fn read(file: &Path) -> Result<Self, Fault> {
-        let unreadable =
-            |why: String| Fault::Config(format!("cannot read the --identity file: {why}"));
+    pub(crate) const SETTING: &str = "backup.identity";
+    pub(crate) const NONE: Self = Self { keys: Vec::new(), option: Self::SETTING };
+
+    /// An empty path gives no keys. No error quotes the path, because it may be the key itself.
+    pub(crate) fn read(file: &Path, option: &'static str) -> Result<Self, Fault> {
+        if file.as_os_str().is_empty() {
+            return Ok(Self { keys: Vec::new(), option });
+        }
+        let unreadable = |why| Fault::Config(format!("cannot read the {option} file: {why}"));
         let bytes = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
         let text = read_text(&bytes).map_err(|why| unreadable(why.to_string()))?;
         let keys: String = credentials(&text).flat_map(|line| [line.value, "\n"]).collect();
         let parsed = age::IdentityFile::from_buffer(keys.as_bytes()).ok();
-        parsed.and_then(|file| file.into_identities().ok()).map(Self).ok_or_else(|| {
-            Fault::Config("--identity needs a private key file, as written by age-keygen".into())
+        let keys = parsed.and_then(|file| file.into_identities().ok());
+        keys.map(|keys| Self { keys, option }).ok_or_else(|| {
+            Fault::Config(format!("{option} needs a private key file, as written by age-keygen"))
         })
     }
 
@@ -94,12 +103,12 @@ impl Identities {
     }
 
     fn decrypt(&self, name: &str, stored: &[u8]) -> Result<Bytes, Fault> {
-        let keys = self.0.iter().map(|it| &**it as _);
+        let (keys, option) = (self.keys.iter().map(|it| &**it as _), self.option);
         let mut reader = match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys))
         {
             Err(age::DecryptError::NoMatchingKeys) => {
                 return Err(Fault::Config(format!(
-                    "object {name} is encrypted: pass the matching private key with --identity"
+                    "object {name} is encrypted: pass the matching private key with {option}"
                 )));
             }
             reader => reader.map_err(|why| Fault::corrupt(name, why))?,
@@ -127,7 +136,7 @@ impl fmt::Debug for Recipients {
 
 impl fmt::Debug for Identities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} identities", self.0.len())
+        write!(f, "{} identities", self.keys.len())
     }
 }
 
@@ -144,9 +153,9 @@ mod tests {
     fn a_truncated_frame_is_corrupt() {
         let plain = b"value".repeat(1000);
         let (name, stored) = seal(plain.clone());
-        assert_eq!(Identities::default().open(&name, stored.clone()).unwrap(), plain);
+        assert_eq!(Identities::NONE.open(&name, stored.clone()).unwrap(), plain);
         for len in 0..stored.len() {
-            let opened = Identities::default().open(&name, stored.slice(..len));
+            let opened = Identities::NONE.open(&name, stored.slice(..len));
             assert!(matches!(opened, Err(Fault::Corrupt { .. })), "{len}");
         }
     }
@@ -154,6 +163,6 @@ mod tests {
     #[test]
     fn an_object_cannot_expand_beyond_the_limit() {
         let (name, stored) = seal(vec![0; usize::try_from(OBJECT_MAX).unwrap() + 1]);
-        assert!(matches!(Identities::default().open(&name, stored), Err(Fault::Corrupt { .. })));
+        assert!(matches!(Identities::NONE.open(&name, stored), Err(Fault::Corrupt { .. })));
     }
 }

@@ -41,8 +41,8 @@ pub struct Inputs<'a> {
     /// The cluster to recover if there is no survivor. By default, the only one without a successor.
     pub cluster: Option<u128>,
     pub url: ArchiveUrl<'a>,
-    /// A file with private `age` keys, in place of `backup.identity`.
-    pub identity: Option<&'a Path>,
+    /// A file with private `age` keys, or an empty path, and the flag or setting that errors name.
+    pub identity: (&'a Path, &'static str),
     /// An earlier point always comes from the archive.
     pub target: Target,
 }
@@ -252,11 +252,8 @@ fn find<'a>(inputs: Inputs<'a>, report: Report<'a>) -> Result<Option<FoundArchiv
         Error::NotCovered(format!("{url} has no complete backup{whose}"))
     };
     let archive = select(archives, cluster, &config.cluster.name)?.ok_or_else(missing)?;
-    let mut archive = archive.with_memory(config.limits.memory);
-    let identity = inputs.identity.unwrap_or(&settings.identity);
-    if !identity.as_os_str().is_empty() {
-        archive = archive.with_identity(identity)?;
-    }
+    let (file, option) = inputs.identity;
+    let archive = archive.with_memory(config.limits.memory).with_identity(file, option)?;
     let inventory = archive.inventory()?;
     let span = inventory.spans().pop().ok_or_else(missing)?;
     let latest = Point { index: span.last, time_ms: span.to_ms };

@@ -72,7 +72,7 @@ impl<'a> Archive<'a> {
         for source in root.archives()? {
             let listing = Listing::new(source.list()?);
             if listing.newest().is_some() {
-                archives.push(Self { source, listing, identities: Identities::default() });
+                archives.push(Self { source, listing, identities: Identities::NONE });
             }
         }
         Ok(archives)
@@ -99,8 +99,8 @@ impl<'a> Archive<'a> {
     }
 
     /// Decrypts with the private `age` keys in this file.
-    pub(crate) fn with_identity(self, identity: &Path) -> Result<Self, Error> {
-        Ok(Self { identities: Identities::read(identity)?, ..self })
+    pub(crate) fn with_identity(self, file: &Path, option: &'static str) -> Result<Self, Error> {
+        Ok(Self { identities: Identities::read(file, option)?, ..self })
     }
 
     /// Opens the only archive at `destination`. `identity` is a file with private `age` keys.
@@ -109,7 +109,7 @@ impl<'a> Archive<'a> {
         identity: Option<&Path>,
         report: Report<'a>,
     ) -> Result<Self, Error> {
-        let identities = identity.map(Identities::read).transpose()?.unwrap_or_default();
+        let identities = Identities::read(identity.unwrap_or(Path::new("")), "--identity")?;
         match <[Self; 1]>::try_from(Self::all(destination, report)?) {
             Ok([only]) => Ok(Self { identities, ..only }),
             Err(all) => {

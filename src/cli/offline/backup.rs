@@ -87,7 +87,7 @@ fn archive_warning(config: Config, survey: Survey) -> Option<String> {
             survivor: Some(&survey),
             cluster: None,
             url: ArchiveUrl::Stored,
-            identity: None,
+            identity: (&config.backup.identity, "backup.identity"),
             target: Target::Latest,
         };
         let plan = plan(inputs, &drop).map_err(|error| error.to_string())?;

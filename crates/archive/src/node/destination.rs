@@ -84,8 +84,7 @@ impl archiver::Bucket for ClusterBucket {
             return Ok(Reading::Hashes(full.manifest.parts.clone().into_iter()));
         }
         let bucket = self.bucket.clone();
-        let fetch: Fetch =
-            Box::new(move |name| Identities::default().open(name, bucket.get(name)?));
+        let fetch: Fetch = Box::new(move |name| Identities::NONE.open(name, bucket.get(name)?));
         let reader = parts::open(full, fetch)?;
         Ok(Reading::File { manifest: full.name.clone(), reader: Box::new(reader) })
     }

@@ -187,12 +187,12 @@ fn describe(mut found: Vec<(String, Summary)>, own: &Summary, name: &str) -> Vec
 
 /// Encrypts an empty object as a backup would, and decrypts it as a restore would.
 fn test_identity(file: &Path, recipients: &str) -> Result<(), String> {
-    let explain = |fault: Fault| fault.to_string().replace("--identity", "backup.identity");
-    let (identities, problem) = if file.as_os_str().is_empty() {
-        (Identities::default(), "the backups are encrypted, but backup.identity is not set")
+    let explain = |fault: Fault| fault.to_string();
+    let identities = Identities::read(file, Identities::SETTING).map_err(explain)?;
+    let problem = if file.as_os_str().is_empty() {
+        "the backups are encrypted, but backup.identity is not set"
     } else {
-        let identities = Identities::read(file).map_err(explain)?;
-        (identities, "backup.identity has no private key for backup.encrypt_to")
+        "backup.identity has no private key for backup.encrypt_to"
     };
     let sealed = Recipients::parse(recipients).and_then(|it| it.seal("", Vec::new(), false));
     let (name, stored) = sealed.map_err(explain)?;

@@ -114,12 +114,13 @@ fn plan_and_replace(
     let config = &machine.config;
     let ca_keys = machine.setup.as_ref().map(|setup| authority::surviving_keys(args, setup));
     let ca_keys = ca_keys.transpose()?.unwrap_or_default();
+    let identity = args.identity.as_deref().inspect(|path| ctl::show::warn_if_exposed(path));
     let inputs = Inputs {
         config,
         survivor,
         cluster: u128::from_str_radix(&config.cluster.id, 16).ok(),
         url: args.archive_url(),
-        identity: args.identity.as_deref().inspect(|path| ctl::show::warn_if_exposed(path)),
+        identity: (identity.unwrap_or(&config.backup.identity), "--identity"),
         target: Target::Latest,
     };
     let progress = bar(0, "restoring");
