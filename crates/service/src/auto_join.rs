@@ -12,9 +12,6 @@ use replica::node::{MemberChange, MembershipError, NodeId};
 use state::auto_join::{ADMITTED, REMOVED, row_name};
 use state::{Table, rules};
 
-/// Released log filters name this target.
-const LOG_TARGET: &str = "mmapd::service::admitted";
-
 /// The leader's answer to an [`Applicant`].
 #[derive(Debug, Deserialize, Serialize)]
 pub struct JoinResponse {
@@ -37,7 +34,7 @@ pub async fn answer(
         handle.wait_for_members(operation.time_left()).await?;
         let denial = match handle.change_members(change.clone(), "", operation.time_left()).await {
             Ok(true) => {
-                telemetry::log!(target: LOG_TARGET, INFO, node = id, "admitted a node automatically");
+                telemetry::log!(INFO, node = id, "admitted a node automatically");
                 None
             }
             Ok(false) => None,

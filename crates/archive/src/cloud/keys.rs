@@ -10,7 +10,6 @@ use super::provider::{Provider, Secret};
 use api::text::read_text;
 use archiver::Fault;
 
-const LOG_TARGET: &str = "mmapd::s3::keys";
 const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
 struct KeyFile {
@@ -91,10 +90,10 @@ impl Keys {
             Ok(keys) if keys != *state.current => {
                 state.current = Arc::new(keys);
                 state.rotated_at = Some(Instant::now());
-                telemetry::log!(target: LOG_TARGET, INFO, "{name} credentials reloaded");
+                telemetry::log!(INFO, "{name} credentials reloaded");
             }
             Err(error) if !was_invalid => {
-                telemetry::log!(target: LOG_TARGET, WARN, %error, "{name} credentials not reloaded; using the previous ones");
+                telemetry::log!(WARN, %error, "{name} credentials not reloaded; using the previous ones");
             }
             Ok(_) | Err(_) => {}
         }

@@ -9,8 +9,6 @@ use store::disk::{beside, parent};
 use super::{DataDir, DraftKind, Joined};
 use crate::bootstrap::InitialMember;
 
-const LOG_TARGET: &str = "mmapd::node::bootstrap::markers";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
     /// Another cluster expects this single node as its member, so it serves no clients.
@@ -213,7 +211,7 @@ impl DataDir {
             self.rebuild(marker, place)?;
             let file = marker.path(&self.db);
             let file = file.display();
-            telemetry::log!(target: LOG_TARGET, ERROR, %file, "a corrupt marker file was replaced");
+            telemetry::log!(ERROR, %file, "a corrupt marker file was replaced");
         }
         Ok(found.into_iter().map(|marker| marker.path(&self.db)).collect())
     }

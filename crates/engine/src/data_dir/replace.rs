@@ -12,8 +12,6 @@ use store::disk::parent;
 
 use super::{DataDir, DraftKind, Marker};
 
-const LOG_TARGET: &str = "mmapd::node::bootstrap::vacate";
-
 /// The log and the database each have a quarantine, because they may be on different file systems.
 fn quarantine_of(directory: &Path, name: &str) -> PathBuf {
     directory.join("quarantine").join(name)
@@ -120,7 +118,6 @@ impl DataDir {
         }
         if had_data {
             telemetry::log!(
-                target: LOG_TARGET,
                 WARN,
                 db = %quarantine_of(&parent(&self.db), name).display(),
                 log = %quarantine_of(&self.log, name).display(),
