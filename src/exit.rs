@@ -33,16 +33,7 @@ pub(crate) enum Exit {
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        let code = match exit {
-            Exit::Normal => 0,
-            Exit::Failure => 1,
-            Exit::Usage => 2,
-            Exit::Corrupt => 65,
-            Exit::Io => 74,
-            Exit::InUse => 77,
-            Exit::Config => 78,
-        };
-        Self::from(code)
+        Self::from(exit as u8)
     }
 }
 

@@ -3,9 +3,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::http::BEYOND_LIMIT;
 use super::platform::most_open_files;
 use crate::exit::{Exit, Fatal};
+use mmapd_http::connection::BEYOND_LIMIT;
 use settings::{Config, Storage};
 
 /// Files besides those that are counted below: standard streams, listeners, event queues, locks,

@@ -26,7 +26,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use super::http::{Listeners, Probes, serve_apart};
+use super::http::{self, Probes};
 use super::notify::notify;
 use super::reload::Reloader;
 use super::startup::{Started, Starter};
@@ -35,6 +35,7 @@ use crate::exit::Fatal;
 use credentials::Credentials;
 use credentials::auth::Port;
 use credentials::tls::Tls;
+use mmapd_http::connection::Listeners;
 use replica::node::bootstrap::{until_recovery, until_replaced};
 use replica::node::wall_ms;
 use replica::tasks;
@@ -173,7 +174,7 @@ async fn run(
     let server = tasks::spawn_on(nodes, {
         let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
         let resources = resources.clone();
-        async move { serve_apart(listeners, handle, config, resources, stopping, Some(&clients)).await }
+        async move { http::serve(listeners, handle, config, resources, stopping, Some(&clients)).await }
     });
     let client_urls = config.clients.urls();
     let url = client_urls.first().unwrap_or(&config.node.advertise);

@@ -10,10 +10,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::http::{Listeners, Probes, serve_waiting};
+use super::http::{Probes, serve_waiting};
 use super::notify::notify;
 use crate::exit::{Exit, Fatal};
 use credentials::Credentials;
+use mmapd_http::connection::Listeners;
 use replica::node::bootstrap::{
     MissingData, Startup, StartupAction, StartupError, Waiting, is_survivor, recover, rejoin,
     startup_action,

@@ -16,7 +16,7 @@ fn file(name: &str) -> PathBuf {
 }
 
 fn description() -> Json {
-    serde_json::to_value(mmapd::server::http::openapi()).expect("plain data")
+    serde_json::to_value(rest::openapi()).expect("plain data")
 }
 
 /// Path, method and description of every operation.
@@ -33,13 +33,13 @@ fn operations(description: &Json) -> Vec<(String, String, Json)> {
 }
 
 fn app_description() -> Json {
-    serde_json::from_str(&mmapd::server::http::app_openapi()).expect("JSON")
+    serde_json::from_str(&rest::app_openapi()).expect("JSON")
 }
 
 #[test]
 fn the_committed_files_equal_the_code() {
-    let all = mmapd::server::http::openapi().to_pretty_json().expect("plain data");
-    let for_apps = mmapd::server::http::app_openapi();
+    let all = rest::openapi().to_pretty_json().expect("plain data");
+    let for_apps = rest::app_openapi();
     for (name, text) in [("openapi/mmapd.json", all), ("openapi/mmapd-app.json", for_apps)] {
         let now = text + "\n";
         let path = file(name);
@@ -100,8 +100,7 @@ fn app_schemas_are_all_used_and_have_no_unions() {
 #[test]
 fn the_description_for_clients_leaves_out_only_old_and_internal_routes() {
     let all = description();
-    let for_clients =
-        serde_json::to_value(mmapd::server::http::client_openapi()).expect("plain data");
+    let for_clients = serde_json::to_value(rest::client_openapi()).expect("plain data");
     let is_for_clients = |operation: &Json| {
         !matches!(operation["tags"][0].as_str(), Some("legacy" | "raft (internal)"))
     };
@@ -135,8 +134,7 @@ fn every_operation_is_routed() {
         assert!(!body.contains("there is no route"), "{method} {path}: {body}");
     }
     assert_eq!(server.json("/openapi.json"), description());
-    let for_clients =
-        serde_json::to_value(mmapd::server::http::client_openapi()).expect("plain data");
+    let for_clients = serde_json::to_value(rest::client_openapi()).expect("plain data");
     assert_eq!(server.json("/v1/openapi.json"), for_clients);
     assert_eq!(server.json("/v1/openapi-app.json"), app_description());
 }
@@ -163,7 +161,7 @@ fn operations_succeed_as_they_are_filled_in() {
         ("put", "/v1/cluster/members", "there are no such nodes"),
     ];
     let server = Server::start(Config::default());
-    let document = serde_json::to_value(mmapd::server::http::client_openapi()).expect("plain data");
+    let document = serde_json::to_value(rest::client_openapi()).expect("plain data");
     let example_of = |content: &Json| {
         let schema = content["schema"]["$ref"].as_str().map(|path| path.trim_start_matches('#'));
         let of_schema = schema.and_then(|path| document.pointer(path)).map(|it| &it["example"]);

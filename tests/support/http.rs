@@ -107,12 +107,15 @@ async fn run(
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
         .expect("a node");
     let handle = node.handle();
+    let mut listeners = mmapd_http::connection::Listeners::default();
+    listeners.add(listener, credentials::auth::Port::Shared, &resources.credentials.certificates);
     let server = tokio::spawn(mmapd::server::http::serve(
-        listener,
+        listeners,
         handle.clone(),
         config,
         resources,
         stopping.clone(),
+        None,
     ));
     while handle.view(Consistency::Linearizable, PATIENCE).await.is_err() {}
     // The picture that probes show is published a little later.

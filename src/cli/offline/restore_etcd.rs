@@ -12,10 +12,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::node_files::bar;
 use crate::exit::{Exit, Fatal};
-use crate::server::http::etcd_right;
 use credentials::auth::{Account, AccountError, Accounts, Kind, PasswordHash, ROOT};
 use etcd::bolt;
 use etcd::snapshot::Snapshot;
+use etcd_api::right_of;
 use replica::node::offline::restore::{Draft, RestoreError};
 use settings::Config;
 use state::{KEY_MAX, Record, Seed, Table};
@@ -188,7 +188,7 @@ fn accounts(snapshot: &Snapshot<File>) -> Result<Accounts, AccountError> {
     let mut accounts = Accounts { enabled: snapshot.auth_enabled, ..Accounts::default() };
     for role in &snapshot.roles {
         add(&mut accounts, Kind::Role, &role.name)?;
-        for right in role.permissions.iter().filter_map(etcd_right) {
+        for right in role.permissions.iter().filter_map(right_of) {
             accounts.role(&role.name)?.grant(&right);
         }
     }

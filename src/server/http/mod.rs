@@ -5,13 +5,11 @@ mod router;
 
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
 use tokio::runtime;
 use tokio::sync::watch;
 
 use credentials::Credentials;
-use credentials::auth::Port;
-use mmapd_http::connection::{ConnectionAcceptor, accept};
+use mmapd_http::connection::{ConnectionAcceptor, Listeners, accept};
 use replica::node::Handle;
 use replica::node::bootstrap::Waiting;
 use rest::routes::waiting;
@@ -21,29 +19,14 @@ use service::background::start_background;
 use service::{RequestContext, Resources};
 use settings::Config;
 
-pub(crate) use etcd_api::right_of as etcd_right;
-pub(crate) use mmapd_http::connection::BEYOND_LIMIT;
-pub use mmapd_http::connection::Listeners;
 pub use probes::Probes;
-pub use rest::{app_openapi, client_openapi, openapi};
+pub(crate) use rest::openapi;
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
+///
+/// Clients' connections run on the runtime `clients`, and those of nodes on the caller's.
 pub async fn serve(
-    listener: TcpListener,
-    handle: Handle,
-    config: Config,
-    resources: Resources,
-    stopping: watch::Receiver<bool>,
-) {
-    let mut listeners = Listeners::default();
-    listeners.add(listener, Port::Shared, &resources.credentials.certificates);
-    serve_apart(listeners, handle, config, resources, stopping, None).await;
-}
-
-/// Like [`serve`], with the connections of clients on the runtime `clients`. Those of nodes stay on
-/// the runtime of the caller.
-pub async fn serve_apart(
     listeners: Listeners,
     handle: Handle,
     config: Config,

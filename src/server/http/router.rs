@@ -35,10 +35,10 @@ mod tests {
     use serde_json::Value;
     use tower::ServiceExt as _;
 
-    use super::openapi;
     use super::*;
     use mmapd_http::request::policy::{Audience, PeerPort, Policy};
     use replica::node::{Consistency, Node};
+    use rest::openapi;
     use service::auth::DENIED;
     use settings::Config;
     use telemetry::metrics;
