@@ -34,7 +34,7 @@ pub use api::findings::Alarm;
 pub use archive_log::ArchiveLog;
 pub use backlog::Backlog;
 pub use forwarding::{decode_reply, encode_reply};
-pub use membership::{MemberChange, MembershipError, TransferError};
+pub use membership::{MemberChange, MembershipError, TransferError, count_voters};
 pub use messages::{
     APPLY_LAG_MAX, Actions, Answer, Arrived, Channel, Event, Garbage, Measured, Now, Outgoing,
     Replaced, SnapshotTransfer, Stall,

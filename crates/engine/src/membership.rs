@@ -4,6 +4,21 @@ use crate::bootstrap::{Applicant, Denial};
 use raft::message::ChangeRefusal;
 use raft::types::{Membership, NodeId};
 
+/// Returns how many voters there are, how many of them are reached, and how many make a quorum. A
+/// `joint` configuration needs a majority of both its sets, so the weaker set is counted.
+pub fn count_voters(
+    voters: impl Iterator<Item = u64>,
+    joint: Option<&Membership>,
+    is_reached: impl Fn(u64) -> bool,
+) -> (usize, usize, usize) {
+    let count = |set: &[NodeId]| {
+        (set.len(), set.iter().filter(|id| is_reached(id.0)).count(), set.len() / 2 + 1)
+    };
+    let sets = joint.into_iter().flat_map(|it| [count(&it.voters), count(&it.outgoing)]);
+    let weaker = sets.min_by_key(|(_, reached, quorum)| reached.checked_sub(*quorum));
+    weaker.unwrap_or_else(|| count(&Vec::from_iter(voters.map(NodeId))))
+}
+
 /// One change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {

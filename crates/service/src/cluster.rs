@@ -97,7 +97,7 @@ pub fn local(context: &RequestContext) -> ClusterBody {
         }),
     });
     ClusterBody {
-        changing: status.joint,
+        changing: status.joint.is_some(),
         cluster_id: status.cluster_id.clone(),
         node: context.handle.id(),
         term: status.term,

@@ -7,7 +7,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use api::answers::Problem;
-use replica::node::Status;
+use replica::node::{Status, count_voters};
 use service::{ApiError, HistoryStart};
 
 /// An [`ApiError`] as the result of a handler. The service's own type cannot implement axum's traits.
@@ -252,15 +252,13 @@ pub fn write_problem(problem: &Problem, response: &mut Response) {
 /// Adds the unreachable members to the detail, if they may be why there is no leader.
 pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, status: &Status) {
     let unreachable = &status.silent;
-    if !matches!(error, ApiError::NoLeader(_) | ApiError::AccountsBehind | ApiError::NoCluster(_))
-        || unreachable.is_empty()
-    {
+    if error.code() != "no-leader" || unreachable.is_empty() {
         return;
     }
-    let voters = status.members.iter().filter(|it| it.voter);
-    let reached = voters.clone().filter(|it| !unreachable.contains(&it.id)).count();
-    let voters = voters.count();
-    if 2 * reached <= voters {
+    let voters = status.members.iter().filter(|it| it.voter).map(|it| it.id);
+    let (voters, reached, quorum) =
+        count_voters(voters, status.joint.as_ref(), |id| !unreachable.contains(&id));
+    if reached < quorum {
         problem.detail += &format!("; no quorum: this node reaches {reached} of {voters} voters");
     }
     let ids: Vec<String> = unreachable.iter().map(u64::to_string).collect();

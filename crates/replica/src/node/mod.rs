@@ -36,7 +36,7 @@ pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
     OpenOptions, Outgoing, Parts, RENEWALS_MAX, RenewalBatch, Replaced, SnapshotTransfer,
-    Unavailable, WriteError, node_ids, open, peak_dirty_bytes,
+    Unavailable, WriteError, count_voters, node_ids, open, peak_dirty_bytes,
 };
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,

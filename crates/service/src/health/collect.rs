@@ -73,7 +73,8 @@ async fn facts(context: &RequestContext) -> Facts {
     }
     let stored = stored_facts(context, activity).map_err(|error| error.detail());
     let recovery_hint = recovery_hint(&context.handle, &context.config);
-    Facts { local, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
+    let joint = context.handle.status().joint.clone();
+    Facts { local, joint, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
 }
 
 /// Asks the members only if a check needs their response.

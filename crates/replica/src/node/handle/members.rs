@@ -114,7 +114,8 @@ impl Handle {
                 Err(why) => return Err(why),
             }
         };
-        let done = status.wait_for(|status| status.applied_index >= index.0 && !status.joint);
+        let done =
+            status.wait_for(|status| status.applied_index >= index.0 && status.joint.is_none());
         match timeout_at(deadline, done).await {
             Ok(Ok(_)) => Ok(true),
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("its last step is in progress")),

@@ -13,7 +13,7 @@ use engine::{
     APPLY_LAG_MAX, Alarm, Answer, Core, DefragError, Event, Measured, Refusal, Replaced, Stall,
     WriteError,
 };
-use raft::types::NodeId;
+use raft::types::{Membership, NodeId};
 use raft::{Raft, RoleKind, WaitsFor};
 use settings::Config;
 use state::View;
@@ -111,8 +111,8 @@ pub struct Status {
     pub caught_up: bool,
     /// Milliseconds since it started.
     pub uptime_ms: u64,
-    /// Whether the cluster is in a joint configuration.
-    pub joint: bool,
+    /// The configuration, while it is a joint one.
+    pub joint: Option<Membership>,
     /// The rules that apply to the next entry.
     pub rules: u8,
     /// Whether it holds an upgrade.
@@ -450,7 +450,7 @@ impl MetricsRecorder {
             alarms: core.alarms(),
             caught_up,
             uptime_ms: now_us / 1000,
-            joint: membership.is_joint(),
+            joint: membership.is_joint().then(|| membership.clone()),
             rules: snapshot.state().rules.0,
             upgrade_held: core.holds_upgrade(),
             replaced: core.replaced(),

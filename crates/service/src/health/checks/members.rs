@@ -5,6 +5,7 @@ use super::{Facts, ListedNode, Report};
 use api::answers::Member;
 use api::findings::{self, Alarm, Effect};
 use api::health::Severity::{Advice, Failure, Unknown};
+use replica::node::count_voters;
 
 /// Under full load, a healthy follower can be tens of thousands of entries behind.
 const LAG_MAX: u64 = 100_000;
@@ -13,9 +14,9 @@ const SILENCE_MAX_MS: u64 = 2000;
 
 /// How many voters there are, how many of them responded, and how many make a quorum.
 fn count(facts: &Facts) -> (usize, usize, usize) {
-    let voters = || facts.cluster().members.iter().filter(|it| it.voter);
-    let responding = voters().filter(|it| facts.reports.contains_key(&it.id)).count();
-    (voters().count(), responding, voters().count() / 2 + 1)
+    let voters = facts.cluster().members.iter().filter(|it| it.voter).map(|it| it.id);
+    let joint = facts.joint.as_ref().filter(|_| facts.cluster().changing);
+    count_voters(voters, joint, |id| facts.reports.contains_key(&id))
 }
 
 pub(super) fn tolerated_failures(facts: &Facts) -> Option<u64> {

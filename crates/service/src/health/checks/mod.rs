@@ -22,6 +22,7 @@ use api::findings::Alarm;
 use api::health::{Health, MemberHealth, Observations, Severity, Verdict};
 use api::moment;
 use findings::Findings;
+use raft::types::Membership;
 use state::Quota;
 use state::events::StoredEvent;
 
@@ -33,6 +34,7 @@ pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token};
 pub(super) struct Facts {
     /// The cluster as the node that runs the checks knows it.
     pub(super) local: ClusterBody,
+    pub(super) joint: Option<Membership>,
     /// The members that responded, and that node itself.
     pub(super) reports: BTreeMap<u64, Report>,
     /// The other members, with a predicate such as "is unreachable".

@@ -73,6 +73,7 @@ fn healthy() -> Facts {
     let reports = [1, 2, 3].map(report).into();
     Facts {
         local,
+        joint: None,
         reports,
         failures: BTreeMap::new(),
         listed: Vec::new(),
@@ -190,6 +191,24 @@ fn a_check_that_cannot_run_is_unknown() {
     expect(&["unknown not-checked@3"], |it| it.of(3).disks.clear());
     expect(&["unknown not-checked@2"], |it| it.stored = Err("corrupt".into()));
     expect(&["unknown not-checked@1"], |it| it.of(1).backups = Some(BackupEvidence::default()));
+}
+
+#[test]
+fn a_joint_configuration_needs_a_majority_of_both_sets() {
+    let ids = |ids: &[u64]| ids.iter().copied().map(raft::types::NodeId).collect();
+    let all: &[u64] = &[1, 2, 3];
+    for (voters, outgoing, has_quorum) in
+        [(all, &all[..2], false), (&all[..2], all, false), (all, &all[1..], true)]
+    {
+        let health = after(|it| {
+            it.stop(1);
+            it.local.changing = true;
+            let (voters, outgoing) = (ids(voters), ids(outgoing));
+            it.joint = Some(Membership { voters, outgoing, ..Membership::default() });
+        });
+        let expected = if has_quorum { "no-leader" } else { "no-quorum" };
+        assert_eq!(health.findings[0].name, expected, "{health:?}");
+    }
 }
 
 #[test]
