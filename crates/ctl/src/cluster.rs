@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::endpoints::parse_time;
 use super::show;
 use super::{Common, Failure, Output, program};
-use api::findings::Kind;
+use api::findings::{Kind, MEMBER_UNREACHABLE};
 use api::show_duration;
 use client::{HealthFinding, Program, Programs, Role};
 
@@ -58,7 +58,7 @@ impl Cluster {
             Some(_) | None => common.client()?.programs().await.map_err(Failure::of_read)?,
         };
         match self.about {
-            None => list(common, &all).await,
+            None => list(common, all).await,
             Some(About::Id) => {
                 let id = &all.cluster_id;
                 show::either(common.output, &json!({ "cluster_id": id }), || {
@@ -148,15 +148,19 @@ pub(super) fn version(program: &Program) -> String {
 }
 
 /// Prints the members with their faults. Only the health check knows those, because a leader does
-/// not learn its followers' alarms.
-async fn list(common: &Common, all: &Programs) -> Result<(), Failure> {
+/// not learn its followers' alarms. It also finds a dead member before any timeout has expired.
+async fn list(common: &Common, mut all: Programs) -> Result<(), Failure> {
+    // JSON has no faults, and a leader notices a dead member within an election timeout.
+    let is_complete = common.output == Output::Json && all.leader == Some(all.told_by);
     let mut findings = Vec::new();
-    if common.output != Output::Json
-        && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
+    if !is_complete && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
     {
         findings = health.findings;
     }
-    table(common, all, &findings)
+    for it in all.members.iter_mut().filter(|it| has(&findings, MEMBER_UNREACHABLE, it.member.id)) {
+        it.answers = Some(false);
+    }
+    table(common, &all, &findings)
 }
 
 fn has(findings: &[HealthFinding], kind: Kind, member: u64) -> bool {
@@ -272,7 +276,7 @@ impl Member {
         let url_of = |url: &str| common.member_url(url);
         let members = match self {
             Self::List => {
-                return list(common, &client.programs().await.map_err(Failure::of_read)?).await;
+                return list(common, client.programs().await.map_err(Failure::of_read)?).await;
             }
             Self::Add { id, url } => client.add_member(*id, &url_of(url)).await?,
             Self::Promote { id } => client.set_voter(*id, true).await?,

@@ -1,0 +1,21 @@
+//! `mmapctl cluster` and `mmapctl health` agree about dead members.
+
+use super::Ctl;
+use super::support::process::Cluster;
+
+#[test]
+fn a_surviving_follower_shows_dead_members_at_once() {
+    let mut cluster = Cluster::start(3, "");
+    let (leader, _) = cluster.leader_after(0);
+    let (follower, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let urls = Ctl::of(&cluster).endpoints;
+    let ctl = Ctl { endpoints: vec![urls[survivor].clone()] };
+    cluster.nodes[follower].kill();
+    cluster.nodes[leader].kill();
+    let (table, json) = (ctl.says(&["cluster"]), ctl.json(&["cluster"]));
+    for (at, url) in urls.iter().enumerate() {
+        let row = table.lines().find(|row| row.contains(&format!("{url} "))).expect("a row each");
+        assert_eq!(row.contains(" silent "), at != survivor, "{table}");
+        assert_eq!(json["members"][at]["answers"], at == survivor, "{json}");
+    }
+}
