@@ -6,7 +6,7 @@ use super::node_files::{Paths, bar, stdout, written};
 use crate::exit::{Exit, Fatal};
 use crate::server::managed::integrity;
 use replica::node::node_ids;
-use replica::node::offline::{Checked, DbChecked, Files, meaning};
+use replica::node::offline::{Checked, DbChecked, meaning};
 use store::inspect::{Checkpoint, LogReport, MetaSlot};
 
 /// Exit codes: 0 clean, 65 damage, 74 unreadable, 77 in use, 2 usage.
