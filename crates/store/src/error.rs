@@ -72,7 +72,7 @@ pub enum StoreError {
     /// Another process uses the files.
     #[error("{file} is in use by another process ({holder})")]
     Locked {
-        /// The lock file.
+        /// The locked file or directory.
         file: String,
         /// The lock holder, as recorded in the lock file.
         holder: String,
@@ -80,7 +80,7 @@ pub enum StoreError {
     /// An offline tool, not a node, is reading the files and will finish soon.
     #[error("{file} is in use by a tool that reads the files, such as `mmapd check`")]
     BeingRead {
-        /// The lock file.
+        /// The locked file or directory.
         file: String,
     },
     /// The path cannot be used, for instance because it is a file and not a directory.

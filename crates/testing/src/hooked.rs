@@ -168,6 +168,10 @@ impl<D: Disk> Disk for HookedDisk<D> {
         self.disk.lock(path)
     }
 
+    fn lock_parent(&self, lock_file: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
+        self.disk.lock_parent(lock_file)
+    }
+
     fn displaced(&self) -> Option<PathBuf> {
         self.disk.displaced()
     }

@@ -37,7 +37,7 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     db: PathBuf,
     log: PathBuf,
-    _locks: Option<Arc<[Box<dyn Send + Sync>; 2]>>,
+    _locks: Option<Arc<[Box<dyn Send + Sync>; 3]>>,
 }
 
 impl fmt::Debug for DataDir {
@@ -49,7 +49,9 @@ impl fmt::Debug for DataDir {
 impl DataDir {
     /// Locks the database `db` and the directory `log` against other processes.
     pub fn lock(disk: Arc<dyn Disk>, db: &Path, log: &Path) -> Result<Self, StoreError> {
-        let locks = [disk.lock(&beside(db, "lock"))?, disk.lock(&log.join("LOCK"))?];
+        let (db_lock, log_lock) = (beside(db, "lock"), log.join("LOCK"));
+        // The directory comes first, so that a rejected process leaves the lock files alone.
+        let locks = [disk.lock_parent(&log_lock)?, disk.lock(&db_lock)?, disk.lock(&log_lock)?];
         Ok(Self { disk, db: db.to_owned(), log: log.to_owned(), _locks: Some(Arc::new(locks)) })
     }
 

@@ -69,14 +69,20 @@ impl Anchors {
         self.open(dir, OFlags::RDONLY | OFlags::DIRECTORY)
     }
 
-    /// Opens a file for reading and writing, and watches its name until it is closed.
-    pub(super) fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<Arc<File>> {
-        let mut files = self.files();
-        let file = Arc::new(self.open(path, flags | OFlags::RDWR)?);
+    /// Opens a file for reading and writing.
+    pub(super) fn open_unwatched(&self, path: &Path, flags: OFlags) -> io::Result<File> {
+        let file = self.open(path, flags | OFlags::RDWR)?;
         if flags.contains(OFlags::CREATE) {
             let (dir, rest) = self.resolve(path);
             inherit_owner(dir, rest);
         }
+        Ok(file)
+    }
+
+    /// Opens a file for reading and writing, and watches its name until it is closed.
+    pub(super) fn open_file(&self, path: &Path, flags: OFlags) -> io::Result<Arc<File>> {
+        let mut files = self.files();
+        let file = Arc::new(self.open_unwatched(path, flags)?);
         files.retain(|watched| watched.file.strong_count() > 0);
         if self.is_watched(path) {
             let path = without_dot(path).to_owned();
@@ -85,7 +91,7 @@ impl Anchors {
         Ok(file)
     }
 
-    fn stat(&self, path: &Path) -> Result<Stat, Errno> {
+    pub(super) fn stat(&self, path: &Path) -> Result<Stat, Errno> {
         let (dir, rest) = self.resolve(path);
         rustix::fs::statat(dir, rest, AtFlags::empty())
     }
@@ -179,7 +185,7 @@ impl Anchors {
         watched.file.upgrade().is_some_and(|file| differs(&file, self.stat(&watched.path)))
     }
 
-    fn is_watched(&self, path: &Path) -> bool {
+    pub(super) fn is_watched(&self, path: &Path) -> bool {
         let dir = parent(path);
         self.dirs.iter().any(|anchor| anchor.path == without_dot(&dir))
     }
@@ -190,7 +196,7 @@ impl Anchors {
 }
 
 /// Whether a path certainly no longer leads to `open`. One that cannot be examined is unchanged.
-fn differs(open: &File, at_path: Result<Stat, Errno>) -> bool {
+pub(super) fn differs(open: &File, at_path: Result<Stat, Errno>) -> bool {
     match at_path {
         Ok(found) => rustix::fs::fstat(open)
             .is_ok_and(|open| (open.st_dev, open.st_ino) != (found.st_dev, found.st_ino)),

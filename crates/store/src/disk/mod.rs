@@ -10,6 +10,7 @@
 
 mod anchor;
 pub(crate) mod heap;
+pub(crate) mod lock;
 pub mod map;
 pub mod marker;
 pub(crate) mod owner;
@@ -22,8 +23,7 @@ pub(crate) mod unreadable;
 
 use std::cell::Cell;
 use std::fmt;
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +35,7 @@ use rustix::fs::{OFlags, RenameFlags};
 use super::error::{StoreError, is_no_space};
 use crate::platform::{allocate, drop_cache, open_direct};
 use anchor::Anchors;
+use lock::{LockFiles, lock_directory};
 use map::Memory;
 pub use owner::give_to_folder;
 pub use unreadable::read_around;
@@ -149,8 +150,15 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// `Locked` if another process holds the lock, and `BeingRead` if it only reads the files.
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError>;
 
-    /// An anchored directory, or a file that is open or locked in one, whose path now leads
-    /// elsewhere or nowhere. A path that cannot be examined counts as unchanged.
+    /// As [`Disk::lock`], for the directory of a lock file, so that deleting the file admits nobody.
+    /// Does nothing if the file system cannot lock directories.
+    fn lock_parent(&self, _lock_file: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
+        Ok(Box::new(()))
+    }
+
+    /// An anchored directory, or a file that is open in one, whose path now leads elsewhere or
+    /// nowhere. A path that cannot be examined counts as unchanged. A deleted lock file is recreated
+    /// and locked, and counts only if another writer has taken it first.
     fn displaced(&self) -> Option<PathBuf> {
         None
     }
@@ -267,6 +275,7 @@ pub trait Observer: Send + Sync + fmt::Debug {
 #[derive(Clone, Debug)]
 pub struct LinuxDisk {
     anchors: Arc<Anchors>,
+    locks: Arc<LockFiles>,
     observer: Option<Arc<dyn Observer>>,
 }
 
@@ -274,7 +283,7 @@ impl LinuxDisk {
     /// The file system; `observer` is called for every sync and every map.
     #[must_use]
     pub fn new(observer: Option<Arc<dyn Observer>>) -> Self {
-        Self { anchors: Arc::default(), observer }
+        Self { anchors: Arc::default(), locks: Arc::default(), observer }
     }
 
     /// As [`LinuxDisk::new`], but opens the existing directories `dirs` once. Every operation on a
@@ -287,7 +296,7 @@ impl LinuxDisk {
         for dir in dirs {
             anchors.add(dir).map_err(StoreError::io("open", dir.display().to_string()))?;
         }
-        Ok(Self { anchors: Arc::new(anchors), observer })
+        Ok(Self { anchors: Arc::new(anchors), locks: Arc::default(), observer })
     }
 
     fn open_file(&self, path: &Path) -> Result<Option<Arc<File>>, StoreError> {
@@ -466,31 +475,15 @@ impl Disk for LinuxDisk {
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
-        let name = path.display().to_string();
-        let file =
-            self.anchors.open_file(path, OFlags::CREATE).map_err(StoreError::io("open", &name))?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => {
-                // A node never shares its lock, and tools that only read the files always do.
-                if file.try_lock_shared().is_ok() {
-                    return Err(StoreError::BeingRead { file: name });
-                }
-                let holder = std::io::read_to_string(&*file).unwrap_or_default().trim().to_owned();
-                return Err(StoreError::Locked { file: name, holder });
-            }
-            Err(fs::TryLockError::Error(error)) => {
-                return Err(StoreError::io("flock", name)(error));
-            }
-        }
-        file.set_len(0)
-            .and_then(|()| writeln!(&*file, "pid {}", std::process::id()))
-            .map_err(StoreError::io("write", name))?;
-        Ok(Box::new(file))
+        Ok(Box::new(self.locks.acquire(&self.anchors, path)?))
+    }
+
+    fn lock_parent(&self, lock_file: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
+        lock_directory(self.anchors.open_dir(&parent(lock_file)), lock_file, File::try_lock)
     }
 
     fn displaced(&self) -> Option<PathBuf> {
-        self.anchors.displaced()
+        self.anchors.displaced().or_else(|| self.locks.renew(&self.anchors))
     }
 }
 

@@ -14,9 +14,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::disk::lock::lock_directory;
 use crate::disk::map::Memory;
 use crate::disk::owner::give_to_folder;
-use crate::disk::{Disk, FileKind, LinuxDisk, Region, read_file_at};
+use crate::disk::{Disk, FileKind, LinuxDisk, Region, parent, read_file_at};
 use crate::error::StoreError;
 use crate::platform::drop_cache;
 
@@ -112,6 +113,10 @@ impl Disk for ReadOnlyDisk {
 
     fn sync_dir(&self, _: &Path) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    fn lock_parent(&self, lock_file: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
+        lock_directory(File::open(parent(lock_file)), lock_file, File::try_lock_shared)
     }
 
     /// Takes a shared lock, which excludes nodes but not other read-only tools. Does not modify the

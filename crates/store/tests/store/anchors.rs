@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use store::Disk;
 use store::disk::marker::{read_marker, write_marker};
 use store::disk::{FileKind, LinuxDisk};
+use store::inspect::readonly::ReadOnlyDisk;
 use tempfile::TempDir;
 
 fn anchored() -> (TempDir, PathBuf, LinuxDisk) {
@@ -86,4 +87,38 @@ fn path_that_cannot_be_examined_counts_as_unchanged() {
     fs::rename(&data, root.path().join("aside")).unwrap();
     std::os::unix::fs::symlink(&data, &data).unwrap();
     assert_eq!(disk.displaced(), None);
+}
+
+#[test]
+fn deleted_lock_file_is_locked_again_once_it_is_free() {
+    let (_root, data, disk) = anchored();
+    let paths = ["db.lock", "log/LOCK"].map(|name| data.join(name));
+    let locks = paths.each_ref().map(|path| disk.lock(path).unwrap());
+    let (path, other) = (&paths[0], LinuxDisk::new(None));
+    for (rival, is_writer) in [(&other as &dyn Disk, true), (&ReadOnlyDisk, false)] {
+        fs::remove_file(path).unwrap();
+        let taken = rival.lock(path).unwrap();
+        assert_eq!(disk.displaced().as_ref(), is_writer.then_some(path));
+        drop(taken);
+        assert_eq!(disk.displaced(), None);
+        assert!(rival.lock(path).is_err());
+    }
+    drop(locks);
+    assert!(other.lock(path).is_ok(), "the guard releases the new lock");
+    fs::remove_file(path).unwrap();
+    assert!(disk.displaced().is_none() && !path.exists());
+}
+
+#[test]
+fn writer_that_took_all_lock_files_is_reported_even_after_its_exit() {
+    let (_root, data, disk) = anchored();
+    let paths = ["db.lock", "log/LOCK"].map(|name| data.join(name));
+    let _locks = paths.each_ref().map(|path| disk.lock(path).unwrap());
+    for path in &paths {
+        fs::remove_file(path).unwrap();
+        drop(LinuxDisk::new(None).lock(path).unwrap());
+    }
+    for _ in 0..2 {
+        assert_eq!(disk.displaced().as_ref(), paths.first());
+    }
 }

@@ -159,7 +159,7 @@ impl Files {
                 &format!("neither the database nor the log {} exists", log.display()),
             ));
         }
-        let mut locks = Vec::new();
+        let mut locks = vec![disk.lock_parent(&log.join("LOCK"))?];
         if has_db {
             locks.push(disk.lock(&beside(db, "lock"))?);
         }
