@@ -16,7 +16,7 @@ pub struct Round {
     pub uptime: Duration,
     pub is_leader: bool,
     pub other_voters: BTreeSet<u64>,
-    /// The members that have responded, and have reached this node at its URL.
+    /// The members that have reached this node at its URL, or respond but are too old to check that.
     pub confirmed: BTreeSet<u64>,
 }
 

@@ -49,11 +49,17 @@ pub async fn wait(context: RequestContext) {
     }
 }
 
-/// Version 0.4.0 lacks the route, so an upgraded node waits for the whole time.
+/// Returns `id` if this node need not wait for that member.
 async fn confirmation(context: &RequestContext, id: u64) -> Option<u64> {
     let path = format!("/v1/raft/reach?from={id}&to={}", context.handle.id());
     let response = context.handle.relay(NodeId(id), "GET", &path, Bytes::new(), 2 * TIMEOUT).await;
-    response.is_ok_and(|it| it.status == 204).then_some(id)
+    match response.ok()?.status {
+        204 => Some(id),
+        // Releases before 0.5.0 lack the route, and can never confirm. But an outdated address may
+        // lead to another server, so the member must identify itself.
+        404 => ask_within(context, id, &StatusRequest, TIMEOUT).await.ok().map(|_| id),
+        _ => None,
+    }
 }
 
 /// Confirms that this node is `from`, and that it reaches the member `to`.
