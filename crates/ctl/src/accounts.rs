@@ -376,7 +376,7 @@ impl Auth {
         let status = match self {
             Self::Status => client.auth_status().await.map_err(Failure::of_read)?,
             Self::Enable => client.set_auth_enabled(true).await?,
-            Self::Disable => client.set_auth_enabled(false).await?,
+            Self::Disable => client.set_auth_enabled(false).await.map_err(not_disabled)?,
             Self::Issuer(it) => return it.run(common, &client).await,
             Self::Binding(it) => return it.run(common, &client).await,
             Self::Apply(it) => return it.run(common, &client).await,
@@ -394,6 +394,17 @@ impl Auth {
             format!("authentication is {state}{}", file.unwrap_or_default())
         })
     }
+}
+
+/// Removing `auth.tokens`, which `auth disable` requires, may have removed the last valid token.
+fn not_disabled(error: client::Error) -> Failure {
+    if !error.is("unauthenticated") {
+        return error.into();
+    }
+    Failure::from(error).more(
+        "if your only tokens were in auth.tokens, set auth.optional on all members instead. If you \
+         have run `auth enable`, restore that file and create a root token first",
+    )
 }
 
 fn read_password() -> Result<Secret, Failure> {

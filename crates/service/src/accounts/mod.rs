@@ -163,14 +163,22 @@ impl<'a> Administration<'a> {
     pub async fn disable(&self) -> Result<(), ApiError> {
         self.change("disable", "authentication".into(), |accounts| {
             if self.context.access.current().is_required() {
-                let why = "cannot disable authentication: this node has auth.required, auth.tokens, \
-                           auth.admin_token or auth.root_password; remove them from all members first";
-                return Err(ApiError::Unprocessable(why.into()));
+                // `auth.optional` does not undo `auth enable`.
+                let remedy = if accounts.enabled {
+                    "then retry. If your only tokens are in auth.tokens, create a root token first"
+                } else {
+                    "and set auth.optional on all members instead"
+                };
+                return Err(ApiError::Unprocessable(format!(
+                    "cannot disable authentication: this node has auth.required, auth.tokens, \
+                     auth.admin_token or auth.root_password; remove them from all members, {remedy}"
+                )));
             }
             accounts.enabled = false;
             accounts.required = false;
             Ok(())
-        }).await
+        })
+        .await
     }
 }
 
