@@ -247,10 +247,15 @@ impl Backup {
     /// Downloads the backup to a temporary file, then verifies, syncs and renames it.
     async fn run(&self, common: &Common) -> Result<(), Failure> {
         let name = self.file.to_str().unwrap_or_default();
-        if ["now", "verify", "enable", "disable"].contains(&name) {
+        let intended = match name {
+            "now" | "verify" | "enable" | "disable" => Some(format!("backups {name}")),
+            "list" | "ls" | "show" | "status" | "info" => Some("backups".to_owned()),
+            _ => None,
+        };
+        if let Some(command) = intended {
             show::aside(&format!(
-                "saving a backup file named \"{name}\"; for continuous backups, use `{} backups \
-                 {name}`",
+                "warning: saving a backup file named \"{name}\"; for continuous backups, use \
+                 `{} {command}`",
                 ctl::program()
             ));
         }

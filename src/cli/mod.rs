@@ -151,7 +151,8 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     let args = as_etcd::by_program_name(args);
     let is_own = |arg: &OsString| Args::command().find_subcommand(arg).is_some();
     let name = args.iter().skip(1).find(|arg| *arg != "help");
-    if !name.is_some_and(is_own) && mmapctl::is_client_command(&args) {
+    let has_own_command = name.is_some_and(is_own);
+    if !has_own_command && mmapctl::is_client_command(&args) {
         return mmapctl::run("mmapd", args);
     }
     let mut args: Vec<OsString> = args.into_iter().map(two_dashes).collect();
@@ -167,6 +168,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     let args = match parsed.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         Err(error) => {
+            let error = if has_own_command { error } else { help::tips::with_server_tip(error) };
             // Help is not a failure, and goes to standard output. A closed pipe is ignored.
             let _ = error.print();
             return if error.use_stderr() { Exit::Usage } else { Exit::Normal }.into();

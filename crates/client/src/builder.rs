@@ -27,6 +27,7 @@ pub struct Builder {
     pub(super) max_connections: usize,
     pub(super) tls: TlsSettings,
     pub(super) token: Option<Token>,
+    pub(super) on_no_leader: Option<fn(Duration)>,
 }
 
 impl Client {
@@ -54,6 +55,7 @@ impl Client {
             max_connections: 64,
             tls: TlsSettings::default(),
             token: None,
+            on_no_leader: None,
         }
     }
 }
@@ -111,6 +113,14 @@ impl Builder {
     #[must_use]
     pub fn pause(mut self, pause: Duration) -> Self {
         self.pause = pause;
+        self
+    }
+
+    /// Calls `notify` before each retry while a node reports `no-leader`, with the time since the
+    /// request began. A program can use it to explain the wait. It must not block.
+    #[must_use]
+    pub fn on_no_leader(mut self, notify: fn(Duration)) -> Self {
+        self.on_no_leader = Some(notify);
         self
     }
 

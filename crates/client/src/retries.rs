@@ -125,6 +125,9 @@ impl<'a> Retries<'a> {
             if Instant::now() + rest >= end.min(self.limit.unwrap_or(end)) {
                 break error;
             }
+            if let Some(notify) = settings.on_no_leader.filter(|_| !leaderless.is_empty()) {
+                notify(start.elapsed());
+            }
             tokio::time::sleep(rest).await;
         };
         // Without a quorum, a surviving node explains the failure better than a dead or hung one.

@@ -1,8 +1,9 @@
 //! Commands that the user can copy: the same command with `--from` if the history is too short, and
-//! the `undo` for a change.
+//! the `undo` for a change. Also tells the user which cluster a command changes, and why it waits.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::sync::Once;
 use std::time::Duration;
 
 use crate::archives::FromArchive;
@@ -14,6 +15,8 @@ use files::shell_word;
 
 /// The advice is optional, so it must not delay the error for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// An ordinary election ends sooner, and needs no explanation.
+const ELECTION: Duration = Duration::from_secs(2);
 
 /// The global options that select the cluster and the credentials.
 const CONNECTION: [&str; 8] = [
@@ -39,6 +42,28 @@ pub(super) async fn or_archive(
         return Err(failure);
     };
     Err(failure.more(&use_archive(&common.client()?, when, oldest).await))
+}
+
+/// Says once that the command is waiting for a leader.
+pub(super) fn explain_wait(waited: Duration) {
+    static SAID: Once = Once::new();
+    if waited >= ELECTION {
+        SAID.call_once(|| {
+            show::aside(
+                "no leader; the cluster may have lost its quorum. Retrying until --timeout",
+            );
+        });
+    }
+}
+
+/// On a terminal, names the cluster in which the command is about to change many keys.
+pub(super) fn name_cluster(common: &Common) -> Result<(), Failure> {
+    let Some(url) = common.endpoints.first().filter(|_| show::is_for_people(common.output)) else {
+        return Ok(());
+    };
+    let context = common.context.as_ref().map(|name| format!(" (context {name:?})"));
+    let url = show::text(url_without_user(url).as_bytes());
+    show::line(&format!("cluster: {url}{}", context.unwrap_or_default()))
 }
 
 /// On a terminal, says how to undo the command's writes, whose revisions are `first` to `last`.

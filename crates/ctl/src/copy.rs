@@ -47,6 +47,7 @@ impl Transfer {
             |name| if self.prefix { client.list().prefix(name) } else { only(&client, name) };
         let sources = list(from).all().await.map_err(Failure::of_read)?;
         if sources.is_empty() {
+            show::warn_if_wildcard(from);
             return Err(Failure::not_found(format!("no key matches {:?}", show::text(from))));
         }
         let existing = list(to).all().await.map_err(Failure::of_read)?;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::json;
 
-use super::keys::{Fence, no_key_or_folder};
+use super::keys::{Fence, explain_revision_zero, no_key_or_folder};
 use super::past::only;
 use super::prefix::key_or_prefix;
 use super::{Common, Failure, Output, advice, plan, show};
@@ -67,6 +67,9 @@ impl Del {
     /// Prints how many keys were deleted.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let (client, selection) = (self.fence.client(common)?, self.selection()?);
+        if !matches!(selection, Selection::Key(_)) {
+            advice::name_cluster(common)?;
+        }
         if self.dry_run {
             return preview(&client, selection, common.output).await;
         }
@@ -76,7 +79,8 @@ impl Del {
                 if let Some(revision) = self.if_revision {
                     delete = delete.if_revision(revision);
                 }
-                Some(delete.await?)
+                let hint = "`get -o json` shows a key's mod_revision";
+                Some(delete.await.map_err(|it| explain_revision_zero(it, self.if_revision, hint))?)
                     .filter(|done| done.deleted > 0)
                     .ok_or_else(|| no_key_or_folder(key))?
             }
@@ -90,6 +94,8 @@ impl Del {
         // If nothing was deleted, the revision is that of somebody else's write.
         if done.deleted > 0 {
             advice::offer_undo(common.output, done.revision, done.revision)?;
+        } else if let Selection::Prefix(prefix) = selection {
+            show::warn_if_wildcard(prefix);
         }
         Ok(())
     }
@@ -112,6 +118,9 @@ async fn preview(client: &Client, selection: Selection<'_>, output: Output) -> R
     }
     if let (Selection::Key(key), 0) = (selection, deletes) {
         return Err(no_key_or_folder(key));
+    }
+    if let (Selection::Prefix(prefix), 0) = (selection, deletes) {
+        show::warn_if_wildcard(prefix);
     }
     let summary = json!({"deletes": deletes, "dry_run": true});
     show::either(output, &summary, || format!("dry run: {deletes} to delete"))

@@ -49,6 +49,7 @@ impl Diff {
             return Err(When::missing());
         }
         let prefix = self.prefix.get()?.unwrap_or_default().as_bytes();
+        show::warn_if_final_wildcard(prefix);
         let Some(url) = &self.archive.url else {
             return advice::or_archive(self.in_history(common, prefix).await, common, self.when)
                 .await;

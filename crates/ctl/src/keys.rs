@@ -126,9 +126,23 @@ pub(super) fn no_key_or_folder(key: &[u8]) -> Failure {
     let failure = no_key(key);
     if key.ends_with(b"/") {
         failure.more("add --prefix for the keys in a folder")
+    } else if key.contains(&b'*') {
+        failure.more("* is not a wildcard; use --prefix with the text before it")
     } else {
         failure
     }
+}
+
+/// Adds `hint` if `--if-revision 0` has failed. In etcd and Consul, 0 means that the key is absent.
+pub(super) fn explain_revision_zero(
+    error: client::Error,
+    if_revision: Option<u64>,
+    hint: &str,
+) -> Failure {
+    if if_revision == Some(0) && error.is("precondition-failed") {
+        return Failure::from(error).more(&format!("no key has revision 0: {hint}"));
+    }
+    error.into()
 }
 
 /// Write a key.
@@ -226,7 +240,8 @@ impl Put {
         if self.prev {
             put = put.with_prev();
         }
-        let done = put.await?;
+        let hint = "use --if-absent to write only if the key does not exist";
+        let done = put.await.map_err(|it| explain_revision_zero(it, self.if_revision, hint))?;
         show::either(common.output, &done, || {
             let what = if done.created { "created" } else { "written" };
             let prev = done.prev.as_ref().map(|prev| format!(", was {}", show::short(&prev.value)));

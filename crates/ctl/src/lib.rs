@@ -47,6 +47,7 @@ mod torture;
 mod txn;
 mod undo;
 mod usage;
+mod variables;
 mod whoami;
 
 use std::path::PathBuf;
@@ -159,6 +160,9 @@ impl Common {
             }
         }
         credentials::read_token_file(&mut self)?;
+        if self.endpoints.is_empty() && self.context.is_none() {
+            variables::warn_about_ignored();
+        }
         contexts::apply(&mut self)?;
         if let Some(key) = &self.cert_key {
             show::warn_if_exposed(key);
@@ -202,7 +206,7 @@ impl Common {
     pub fn client(&self) -> Result<Client, Failure> {
         let builder = self.client_of(self.endpoints.iter().cloned())?;
         let connect_timeout = self.timeout.unwrap_or(CONNECT_TIMEOUT);
-        Ok(builder.connect_deadline(connect_timeout).build()?)
+        Ok(builder.connect_deadline(connect_timeout).on_no_leader(advice::explain_wait).build()?)
     }
 
     /// The builder of a client for some nodes, with the common options.

@@ -111,13 +111,18 @@ impl Ls {
         let list = self.list(common, prefix).await?;
         if self.count {
             let count = list.count().await.map_err(Failure::of_read)?;
+            if count == 0 {
+                show::warn_if_wildcard(prefix.unwrap_or_default());
+            }
             return show::either(common.output, &json!({"count": count}), || count.to_string());
         }
         let mut lines = list.lines().await.map_err(Failure::of_read)?;
         let mut head = vec!["KEY", "REVISION", "VERSION", "SIZE", "TTL"];
         head.extend(self.values.then_some("VALUE"));
         let (mut table, mut rows) = (show::Table::new(&head), Vec::new());
+        let mut is_empty = true;
         while let Some(line) = lines.next().await.map_err(Failure::of_read)? {
+            is_empty &= matches!(line, Line::End { .. });
             match (common.output, line) {
                 (_, Line::End { .. }) => {}
                 (Output::Json, Line::Entry(entry)) => show::json(&entry)?,
@@ -140,6 +145,9 @@ impl Ls {
             if show::gone() {
                 return Ok(());
             }
+        }
+        if is_empty {
+            show::warn_if_wildcard(prefix.unwrap_or_default());
         }
         if common.output == Output::Table {
             table.rows(&rows)?;
@@ -182,6 +190,7 @@ impl Ls {
         let text = formats::write(format, &keys).map_err(failure)?;
         if keys.is_empty() {
             show::aside(&format!("no key begins with {:?}", show::text(&folder)));
+            show::warn_if_wildcard(prefix);
         } else if expiring > 0 {
             let keys = api::show_keys(expiring);
             show::aside(&format!("warning: the file omits the TTL or lease of {keys}"));
@@ -236,6 +245,7 @@ impl Watch {
         }
         let mut watch = common.client()?.watch();
         for prefix in self.prefix.iter().chain(self.prefix_option.iter().flatten()) {
+            show::warn_if_final_wildcard(prefix.as_bytes());
             watch = watch.prefix(prefix.as_bytes());
         }
         for key in &self.key {

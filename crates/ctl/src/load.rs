@@ -107,6 +107,7 @@ impl Load {
         if let Some(guessed) = file.summary.guessed {
             show::aside(ShapeArgs::explain(guessed));
         }
+        advice::name_cluster(common)?;
 
         let template = "{msg} {wide_bar} {percent}% {eta}";
         let lists_keys = self.dry_run && show::is_for_people(common.output);

@@ -176,6 +176,7 @@ impl Plan {
         for (key, why) in &self.skipped {
             print(common.output, "skip", key, Some(why))?;
         }
+        advice::name_cluster(common)?;
         let mut revisions = Vec::new();
         if !apply.dry_run {
             revisions = self.commit(&apply.fence.client(common)?, common.output, retry).await?;

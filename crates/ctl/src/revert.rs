@@ -59,6 +59,7 @@ impl Revert {
             return Err(Failure::usage("--revision must be at least 1"));
         }
         let (client, key) = (self.apply.fence.client(common)?, self.target.name.as_bytes());
+        show::warn_if_final_wildcard(key);
         if !self.target.is_prefix {
             return self.one_key(common, &client, reader, key).await;
         }

@@ -68,6 +68,14 @@ pub(crate) fn warn_if_wildcard(scope: &[u8]) {
     }
 }
 
+/// Like [`warn_if_wildcard`], for a command that does not know yet whether any key matches. Names such
+/// as `certs/*.example.com` get no warning.
+pub(crate) fn warn_if_final_wildcard(scope: &[u8]) {
+    if scope.ends_with(b"*") {
+        warn_if_wildcard(scope);
+    }
+}
+
 /// A progress bar on standard error, if that is a terminal. `steps` is the total, if it is known.
 /// `template` is in the format of `indicatif`.
 pub fn progress(steps: Option<u64>, template: &str, what: String) -> ProgressBar {

@@ -89,6 +89,7 @@ impl SyncDirectory {
             (Some(prefix), Some(dir), None) if !dir.is_empty() => (prefix, dir.into()),
             _ => return Err(Failure::usage("give one prefix and one directory")),
         };
+        show::warn_if_final_wildcard(prefix.as_encoded_bytes());
         self.prefix = folder::parse_prefix(prefix.clone()).map_err(Failure::usage)?;
         let client = common.client()?;
         let mut signals = Signals::new()?;

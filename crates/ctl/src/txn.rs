@@ -10,7 +10,7 @@ use clap::Args;
 use super::endpoints::parse_time;
 use super::keys::Fence;
 use super::show;
-use super::{Common, Failure, Output};
+use super::{Common, Failure, Output, advice};
 use api::text::read_text;
 use client::{Cmp, Compare, Op, OpResult, Txn as Request};
 
@@ -57,6 +57,7 @@ impl Txn {
                 verb => request = step(request, otherwise, op(verb, rest).map_err(wrong)?),
             }
         }
+        advice::name_cluster(common)?;
         let done = request.commit().await?;
         if common.output == Output::Json {
             show::json(&done)?;

@@ -106,6 +106,7 @@ impl Undo {
         // The response also tells the client the cluster's ID.
         let rights = client.whoami().await.map_err(unread)?.rights;
         if let Some(prefix) = &self.prefix {
+            show::warn_if_final_wildcard(prefix.as_bytes());
             return Ok(vec![Bytes::copy_from_slice(prefix.as_bytes())]);
         }
         let mut prefixes: Vec<_> = rights.into_iter().filter_map(readable_prefix).collect();

@@ -31,6 +31,9 @@ impl Du {
         let (client, prefix) = (common.client()?, self.prefix.get()?.unwrap_or_default());
         let report = client.usage(prefix.as_bytes(), self.delimiter.as_bytes(), self.limit).await;
         let report = report.map_err(Failure::of_read)?;
+        if report.keys == 0 {
+            show::warn_if_wildcard(prefix.as_bytes());
+        }
         if common.output == Output::Json {
             return show::json(&report);
         }

@@ -6,6 +6,7 @@
 mod examples;
 pub(super) mod manual;
 mod page;
+pub(super) mod tips;
 
 use std::ffi::OsString;
 

@@ -48,6 +48,7 @@ impl History {
         common: &Common,
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
+        show::warn_if_final_wildcard(self.target.name.as_bytes());
         if let Some(url) = &self.archive.url {
             return archived::list(self, url, reader, common.output).await;
         }

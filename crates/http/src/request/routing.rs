@@ -85,7 +85,20 @@ pub fn with_fallbacks(router: Router, context: &RequestContext) -> Router {
 }
 
 async fn no_route(method: Method, uri: Uri) -> Response {
-    unmatched(&method, ApiError::NoRoute(format!("there is no route {}", uri.path())))
+    let error = ApiError::NoRoute(format!("there is no route {}", uri.path()));
+    let mut response = unmatched(&method, error);
+    if let Some(path) = intended_key_path(uri.path()) {
+        response.extensions_mut().insert(Advice(format!("for keys, use {path}")));
+    }
+    response
+}
+
+/// Translates the key paths of Consul and etcd v2, and near misses of `/v1/keys`.
+fn intended_key_path(path: &str) -> Option<String> {
+    let starts = ["/v1/kv", "/v1/key", "/v2/keys", "/kv", "/key", "/keys"];
+    let mut rests = starts.into_iter().filter_map(|start| path.strip_prefix(start));
+    let rest = rests.find(|rest| rest.is_empty() || rest.starts_with('/'))?;
+    Some(format!("/v1/keys{}", if rest == "/" { "" } else { rest }))
 }
 
 async fn no_method(method: Method, uri: Uri) -> Response {
