@@ -15,6 +15,7 @@ mod permissions;
 mod quotas;
 mod revert;
 mod settings;
+mod slips;
 mod standby;
 mod sync;
 mod undo;
