@@ -4,6 +4,7 @@ mod apply;
 mod auth_apply;
 mod authors;
 mod configuration;
+mod dead_members;
 mod edit;
 mod events;
 mod formats;
