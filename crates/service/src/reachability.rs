@@ -15,13 +15,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// For the request back to the starting node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails while the node waits for a voter.
-pub fn check(context: &RequestContext) -> Result<(), ApiError> {
-    let why = context.reachability_obstacle.get();
-    why.map_or(Ok(()), |why| Err(ApiError::Draining(format!("not ready: {why}"))))
-}
-
-/// Runs until [`check`] passes.
+/// Runs until the node waits for no voter.
 pub async fn wait(context: RequestContext) {
     let (obstacle, begun) = (&context.reachability_obstacle, Instant::now());
     while obstacle.get().is_some() {
