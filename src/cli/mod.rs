@@ -237,7 +237,7 @@ fn run_node(sources: &Sources) -> Result<(), Fatal> {
 }
 
 fn openapi() -> Result<(), Fatal> {
-    match crate::server::http::openapi().to_pretty_json() {
+    match rest::openapi().to_pretty_json() {
         Ok(text) => print(&format!("{text}\n")),
         Err(error) => {
             Err(Fatal::failure(format!("cannot serialize the OpenAPI document: {error}")))

@@ -20,7 +20,6 @@ use service::{RequestContext, Resources};
 use settings::Config;
 
 pub use probes::Probes;
-pub(crate) use rest::openapi;
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
