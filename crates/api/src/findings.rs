@@ -1,7 +1,7 @@
 //! Every alarm and every finding of `mmapctl health`, declared once.
 //!
-//! A row begins with the name and the runbook's section. If several findings with an [`Effect`] apply
-//! to a member, `mmapctl cluster` shows the first.
+//! A row begins with the name, the runbook's section and the [`Effect`]. If several findings disable
+//! a member, `mmapctl cluster` shows the first.
 
 use std::fmt;
 
@@ -16,16 +16,20 @@ pub struct Kind<'a> {
     pub section: &'a str,
     /// The first thing to do. `None` if the check words the remedy itself.
     pub remedy: Option<&'a str>,
-    /// Set if the member is disabled although the network works.
-    pub effect: Option<Effect>,
+    /// What it means for the member that it names.
+    pub effect: Effect,
 }
 
-/// What a disabled member cannot do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How a finding affects a member, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// It cannot serve its clients, but still counts towards a quorum.
+    /// It is advice, or concerns another member or the cluster.
+    None,
+    /// The member has a fault, but may still work.
+    Faulty,
+    /// The member cannot serve its clients, but still counts towards a quorum.
     CannotServe,
-    /// It does not count towards a quorum.
+    /// The member does not count towards a quorum.
     CannotCommit,
 }
 
@@ -48,17 +52,8 @@ impl Kind<'_> {
     }
 }
 
-macro_rules! kind {
-    ($name:literal, $section:literal, $remedy:expr) => {
-        Kind { name: $name, section: $section, remedy: $remedy, effect: None }
-    };
-    ($name:literal, $section:literal, $remedy:expr, $effect:ident) => {
-        Kind { effect: Some(Effect::$effect), ..kind!($name, $section, $remedy) }
-    };
-}
-
 macro_rules! alarms {
-    ($($alarm:ident: $name:literal, $section:literal, $(effect: $effect:ident,)?
+    ($($alarm:ident: $name:literal, $section:literal, $effect:ident,
         observed: $observed:literal, remedy: $remedy:expr;)*) => {
         /// A condition that a node reports in its status and metrics. Each is also a finding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +67,9 @@ macro_rules! alarms {
 
             /// The alarm's finding.
             pub fn kind(self) -> Kind<'static> {
-                match self { $(Self::$alarm => kind!($name, $section, $remedy $(, $effect)?),)* }
+                let (name, section, effect, remedy) =
+                    match self { $(Self::$alarm => ($name, $section, Effect::$effect, $remedy),)* };
+                Kind { name, section, remedy, effect }
             }
 
             /// The rest of a sentence that begins with "Node 1".
@@ -102,10 +99,10 @@ impl fmt::Display for Alarm {
 }
 
 macro_rules! checks {
-    ($($kind:ident: $name:literal, $section:literal, $(effect: $effect:ident,)?
-        remedy: $remedy:expr;)*) => {
+    ($($kind:ident: $name:literal, $section:literal, $effect:ident, remedy: $remedy:expr;)*) => {
         $(#[doc = concat!("The finding `", $name, "`.")]
-        pub const $kind: Kind = kind!($name, $section, $remedy $(, $effect)?);)*
+        pub const $kind: Kind =
+            Kind { name: $name, section: $section, remedy: $remedy, effect: Effect::$effect };)*
 
         const CHECKS: &[Kind] = &[$($kind,)*];
     };
@@ -128,144 +125,145 @@ const KEEP_PEERS: &str =
     "In a cluster it recovers from its peers, so keep them running. Check its disk.";
 
 alarms! {
-    NoSpace: "no-space", "mmapddiskfull", effect: CannotCommit,
+    NoSpace: "no-space", "mmapddiskfull", CannotCommit,
         observed: "has a full disk",
         remedy: Some(FREE_SPACE);
-    FilesDisplaced: "files-displaced", "mmapdfilesdisplaced", effect: CannotCommit,
+    FilesDisplaced: "files-displaced", "mmapdfilesdisplaced", CannotCommit,
         observed: "acknowledges no writes, because its data files were deleted, replaced or hidden \
             by a mount",
         remedy: None;
-    LogLost: "log-lost", "mmapddamagestays", effect: CannotCommit,
+    LogLost: "log-lost", "mmapddamagestays", CannotCommit,
         observed: "has lost log entries, or its disk was rolled back",
         remedy: Some(KEEP_PEERS);
-    LogDamaged: "log-damaged", "mmapddamagestays", effect: CannotCommit,
+    LogDamaged: "log-damaged", "mmapddamagestays", CannotCommit,
         observed: "is fetching corrupt log entries from its peers",
         remedy: Some(KEEP_PEERS);
-    DatabaseDamaged: "database-damaged", "mmapddamagefound", effect: CannotServe,
+    DatabaseDamaged: "database-damaged", "mmapddamagefound", CannotServe,
         observed: "has a corrupt database, and no peer can replace it",
         remedy: Some("Restore a backup, or salvage the readable keys with `mmapd dump`.");
-    DatabaseRebuilding: "database-rebuilding", "mmapddatabaselost", effect: CannotServe,
+    DatabaseRebuilding: "database-rebuilding", "mmapddatabaselost", CannotServe,
         observed: "is rebuilding its database, and serves no reads",
         remedy: Some(KEEP_PEERS);
-    NotAMember: "not-a-member", "mmapdnodewithoutleader", effect: CannotCommit,
+    NotAMember: "not-a-member", "mmapdnodewithoutleader", CannotCommit,
         observed: "was removed, or has a different data directory than the cluster expects",
         remedy: Some("Stop it and back up its files, then add it again or replace it.");
-    Quota: "quota", "mmapdwritesfull",
+    Quota: "quota", "mmapdwritesfull", Faulty,
         observed: "rejects writes, because of storage.quota or because etcd's NOSPACE alarm was \
             raised",
         remedy: Some("If the quota is reached, delete keys or raise it. Otherwise run `etcdctl \
             alarm disarm`.");
-    Audit: "audit", "mmapdauditlog",
+    Audit: "audit", "mmapdauditlog", Faulty,
         observed: "cannot write its audit log",
         remedy: Some("The node's log says why.");
-    TokensDiffer: "tokens-differ", "files-that-differ-between-nodes",
+    TokensDiffer: "tokens-differ", "files-that-differ-between-nodes", None,
         observed: "has a different tokens file than another member",
         remedy: Some("Copy one tokens file to all nodes, and send them SIGHUP.");
-    SettingsDiffer: "settings-differ", "mmapdsettingsdiffer",
+    SettingsDiffer: "settings-differ", "mmapdsettingsdiffer", None,
         observed: "disagrees with another member about a cluster setting",
         remedy: Some("Store the right value with `mmapctl settings set NAME=VALUE`.");
-    DiskDamage: "disk-damage", "mmapddiskdamage",
+    DiskDamage: "disk-damage", "mmapddiskdamage", Faulty,
         observed: "found corruption in its last scrub",
         remedy: Some("Scrub it again. If that finds more, replace the disk.");
-    DigestMismatch: "digest-mismatch", "mmapdstatesdiffer",
+    DigestMismatch: "digest-mismatch", "mmapdstatesdiffer", Faulty,
         observed: "has a different state than the majority",
         remedy: Some("Back up the leader now, and collect a report with `mmapctl debug`.");
-    EntriesReplaced: "entries-replaced", "mmapdentriesreplaced",
+    EntriesReplaced: "entries-replaced", "mmapdentriesreplaced", Faulty,
         observed: "reports that acknowledged writes are gone from the cluster",
         remedy: Some("Do not empty the node that has them, and recover them from it.");
-    ForeignMember: "foreign-member", "mmapdnodewithoutleader",
+    ForeignMember: "foreign-member", "mmapdnodewithoutleader", None,
         observed: "hears from a member that has a different data directory than the cluster \
             expects",
         remedy: Some("This node needs no action; see the one that raises not-a-member.");
-    DuplicateMember: "duplicate-member", "mmapdduplicatemember",
+    DuplicateMember: "duplicate-member", "mmapdduplicatemember", None,
         observed: "has refused a copy of a member in the last ten minutes",
         remedy: Some("Empty the copy's data directory, and let it join as a new member.");
-    PeerSilent: "peer-silent", "mmapdmemberdown",
+    PeerSilent: "peer-silent", "mmapdmemberdown", None,
         observed: "has found a member unreachable for five seconds",
         remedy: Some(CHECK_MEMBER);
-    SnapshotRefused: "snapshot-refused", "mmapdsnapshotsrepeat",
+    SnapshotRefused: "snapshot-refused", "mmapdsnapshotsrepeat", None,
         observed: "has sent three snapshots that a member rejected",
         remedy: Some("Check that member's alarms, log and free disk space.");
-    LearnerStalled: "learner-stalled", "mmapdlearnerstalled",
+    LearnerStalled: "learner-stalled", "mmapdlearnerstalled", None,
         observed: "has a learner whose promotion to voter is overdue",
         remedy: Some("Start the learner and open its port, or add a third member.");
-    ApplyLag: "apply-lag", "mmapdapplylags",
+    ApplyLag: "apply-lag", "mmapdapplylags", Faulty,
         observed: "has not applied a committed entry for ten seconds",
         remedy: Some("Wait if it is applying a large change. Otherwise check its disk.");
-    ClockDiffers: "clock-differs", "clocks-that-differ",
+    ClockDiffers: "clock-differs", "clocks-that-differ", None,
         observed: "has a different time than the leader",
         remedy: Some("Check NTP on that node.");
-    HistoryShort: "history-short", "short-history",
+    HistoryShort: "history-short", "short-history", None,
         observed: "has dropped changes that are younger than storage.history_age",
         remedy: Some("Slow the writers down, raise the limit, or free disk space.");
-    Backup: "backup", "mmapdbackupfailing",
+    Backup: "backup", "mmapdbackupfailing", None,
         observed: "reports that continuous backups are failing",
         remedy: Some(SHOW_BACKUPS);
-    OtherCluster: "other-cluster", "mmapdothercluster",
+    OtherCluster: "other-cluster", "mmapdothercluster", Faulty,
         observed: "finds nodes of another cluster at the addresses of members",
         remedy: Some("Run `mmapctl status` with all endpoints, and stop the wrong cluster.");
 }
 
 checks! {
-    MEMBER_TOO_OLD: "member-too-old", "mmapdmixedversions", effect: CannotCommit,
+    MEMBER_TOO_OLD: "member-too-old", "mmapdmixedversions", CannotCommit,
         remedy: Some(FINISH_UPGRADE);
-    MEMBER_NOT_SERVING: "member-not-serving", "mmapdslowsync", effect: CannotCommit,
+    MEMBER_NOT_SERVING: "member-not-serving", "mmapdslowsync", CannotCommit,
         remedy: Some("The node's log has the details.");
-    NO_QUORUM: "no-quorum", "mmapdnomajority", remedy: Some("Bring the unreachable voters back.");
-    NO_LEADER: "no-leader", "mmapdnoleader",
+    NO_QUORUM: "no-quorum", "mmapdnomajority", None,
+        remedy: Some("Bring the unreachable voters back.");
+    NO_LEADER: "no-leader", "mmapdnoleader", None,
         remedy: Some("Check the members' URLs, firewalls and certificates; their logs have the \
             errors.");
-    MEMBER_UNREACHABLE: "member-unreachable", "mmapdmemberdown", remedy: Some(CHECK_MEMBER);
-    MEMBER_CUT_OFF: "member-cut-off", "mmapdnodewithoutleader", remedy: Some(CHECK_NETWORK);
-    LINK_DOWN: "link-down", "mmapdnodewithoutleader", remedy: Some(CHECK_NETWORK);
-    MEMBER_LAGS: "member-lags", "mmapdfollowerlags",
+    MEMBER_UNREACHABLE: "member-unreachable", "mmapdmemberdown", Faulty, remedy: Some(CHECK_MEMBER);
+    MEMBER_CUT_OFF: "member-cut-off", "mmapdnodewithoutleader", Faulty, remedy: Some(CHECK_NETWORK);
+    LINK_DOWN: "link-down", "mmapdnodewithoutleader", Faulty, remedy: Some(CHECK_NETWORK);
+    MEMBER_LAGS: "member-lags", "mmapdfollowerlags", Faulty,
         remedy: Some("Check its disk and network, and restart no other node until it catches up.");
-    MEMBERSHIP_CHANGING: "membership-changing", "too-few-voters",
+    MEMBERSHIP_CHANGING: "membership-changing", "too-few-voters", None,
         remedy: Some("If this persists, start all of them.");
-    NODE_NOT_JOINED: "node-not-joined", "too-few-voters", remedy: None;
-    SINGLE_VOTER: "single-voter", "too-few-voters", remedy: Some(ADD_VOTERS);
-    TWO_VOTERS: "two-voters", "too-few-voters", remedy: Some(ADD_VOTERS);
-    NOT_CHECKED: "not-checked", "checks-that-cannot-run", remedy: None;
-    DISK_LOW: "disk-low", "mmapddisklow", remedy: Some(FREE_SPACE);
-    DISK_FILLING: "disk-filling", "mmapddisklow", remedy: Some(FREE_SPACE);
-    QUOTA_NEAR: "quota-near", "mmapdquotanear", remedy: Some(DELETE_KEYS);
-    PREFIX_QUOTA: "prefix-quota", "mmapdtenantquotanear", remedy: Some(DELETE_KEYS);
-    SLOW_DISK: "slow-disk", "mmapdslowsync",
+    NODE_NOT_JOINED: "node-not-joined", "too-few-voters", None, remedy: None;
+    SINGLE_VOTER: "single-voter", "too-few-voters", None, remedy: Some(ADD_VOTERS);
+    TWO_VOTERS: "two-voters", "too-few-voters", None, remedy: Some(ADD_VOTERS);
+    NOT_CHECKED: "not-checked", "checks-that-cannot-run", None, remedy: None;
+    DISK_LOW: "disk-low", "mmapddisklow", None, remedy: Some(FREE_SPACE);
+    DISK_FILLING: "disk-filling", "mmapddisklow", None, remedy: Some(FREE_SPACE);
+    QUOTA_NEAR: "quota-near", "mmapdquotanear", None, remedy: Some(DELETE_KEYS);
+    PREFIX_QUOTA: "prefix-quota", "mmapdtenantquotanear", None, remedy: Some(DELETE_KEYS);
+    SLOW_DISK: "slow-disk", "mmapdslowsync", Faulty,
         remedy: Some("Look for a shared disk, or a volume that is out of I/O credits.");
-    SLOW_NETWORK: "slow-network", "mmapdleaderchanges",
+    SLOW_NETWORK: "slow-network", "mmapdleaderchanges", None,
         remedy: Some("Raise that timeout on all nodes.");
-    VERSIONS_DIFFER: "versions-differ", "mmapdmixedversions", remedy: Some(FINISH_UPGRADE);
-    UPGRADE_HELD: "upgrade-held", "mmapdmixedversions", remedy: None;
-    RAFT_SETTINGS_DIFFER: "raft-settings-differ", "files-that-differ-between-nodes",
+    VERSIONS_DIFFER: "versions-differ", "mmapdmixedversions", None, remedy: Some(FINISH_UPGRADE);
+    UPGRADE_HELD: "upgrade-held", "mmapdmixedversions", None, remedy: None;
+    RAFT_SETTINGS_DIFFER: "raft-settings-differ", "files-that-differ-between-nodes", None,
         remedy: Some("Correct the config files, and restart those nodes one at a time.");
-    NO_BACKUPS: "no-backups", "mmapdbackupsstopped",
+    NO_BACKUPS: "no-backups", "mmapdbackupsstopped", None,
         remedy: Some("Start them with `mmapctl backups enable URL`.");
-    BACKUP_URL_REMOVED: "backup-url-removed", "backups-without-a-url",
+    BACKUP_URL_REMOVED: "backup-url-removed", "backups-without-a-url", None,
         remedy: Some("Set it again, or end them with `mmapctl backups disable`.");
-    BACKUP_UNVERIFIED: "backup-unverified", "mmapdbackupfailing", remedy: Some(SHOW_BACKUPS);
-    RESTORED: "restored", "mmapdincident",
+    BACKUP_UNVERIFIED: "backup-unverified", "mmapdbackupfailing", None, remedy: Some(SHOW_BACKUPS);
+    RESTORED: "restored", "mmapdincident", None,
         remedy: Some("Repeat the writes that you need, then acknowledge the event.");
-    RESTORE_POINTS_LOST: "restore-points-lost", "mmapdincident",
+    RESTORE_POINTS_LOST: "restore-points-lost", "mmapdincident", None,
         remedy: Some("Find what deleted or corrupted them, then acknowledge the event.");
-    RESTORE_BLOCKED: "restore-blocked", "a-restore-would-go-wrong",
+    RESTORE_BLOCKED: "restore-blocked", "a-restore-would-go-wrong", None,
         remedy: Some("Give every node backup.restore and access to the URL, and move other \
             archives away.");
-    RESTORE_CANNOT_DECRYPT: "restore-cannot-decrypt", "a-restore-would-go-wrong",
+    RESTORE_CANNOT_DECRYPT: "restore-cannot-decrypt", "a-restore-would-go-wrong", None,
         remedy: Some("Put a private key for backup.encrypt_to in backup.identity.");
-    RESTORE_WRONG_ARCHIVE: "restore-wrong-archive", "a-restore-would-go-wrong",
+    RESTORE_WRONG_ARCHIVE: "restore-wrong-archive", "a-restore-would-go-wrong", None,
         remedy: Some(STOP_UNWANTED);
-    ARCHIVE_HAS_SUCCESSOR: "archive-has-successor", "a-restore-would-go-wrong",
+    ARCHIVE_HAS_SUCCESSOR: "archive-has-successor", "a-restore-would-go-wrong", None,
         remedy: Some(STOP_UNWANTED);
-    ARCHIVE_IN_DATA_DIRECTORY: "archive-in-data-directory", "a-restore-would-go-wrong",
+    ARCHIVE_IN_DATA_DIRECTORY: "archive-in-data-directory", "a-restore-would-go-wrong", None,
         remedy: Some("Back up to another disk or a bucket.");
-    NO_AUTHENTICATION: "no-authentication", "no-authentication", remedy: None;
-    CERTIFICATE_EXPIRES: "certificate-expires", "mmapdcertificateends",
+    NO_AUTHENTICATION: "no-authentication", "no-authentication", None, remedy: None;
+    CERTIFICATE_EXPIRES: "certificate-expires", "mmapdcertificateends", None,
         remedy: Some("With the built-in CA, the node's log says why renewal fails. Otherwise \
             replace the files.");
-    TOKEN_EXPIRES: "token-expires", "expiring-tokens", remedy: None;
-    TOKEN_EXPIRED: "token-expired", "expiring-tokens", remedy: None;
-    ISSUER_KEYS: "issuer-keys", "jwt-issuer-keys",
+    TOKEN_EXPIRES: "token-expires", "expiring-tokens", None, remedy: None;
+    TOKEN_EXPIRED: "token-expired", "expiring-tokens", None, remedy: None;
+    ISSUER_KEYS: "issuer-keys", "jwt-issuer-keys", None,
         remedy: Some("Check the issuer's URL and CA with `mmapctl auth issuer ls`.");
-    ADMINISTRATOR_EXPIRES: "administrator-expires", "expiring-tokens",
+    ADMINISTRATOR_EXPIRES: "administrator-expires", "expiring-tokens", None,
         remedy: Some("Renew one with `mmapctl token rotate NAME`.");
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::endpoints::parse_time;
 use super::show;
 use super::{Common, Failure, Output, program};
-use api::findings::{Kind, MEMBER_UNREACHABLE};
+use api::findings::{Effect, Kind, MEMBER_UNREACHABLE};
 use api::show_duration;
 use client::{HealthFinding, Program, Programs, Role};
 
@@ -174,7 +174,8 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
     let row = |it: &Program| {
         let (version, answers) = (version(it), it.answers);
         let it = &it.member;
-        let fault = Kind::all().find(|kind| kind.effect.is_some() && has(findings, *kind, it.id));
+        let fault = Kind::all()
+            .find(|kind| kind.effect >= Effect::CannotServe && has(findings, *kind, it.id));
         // A new leader counts from 0 for a member that has not responded to it yet.
         let lag = it.lag.filter(|_| answers != Some(false) || it.match_index != Some(0));
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));

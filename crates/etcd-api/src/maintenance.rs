@@ -4,37 +4,24 @@ use crc32c::{crc32c, crc32c_append};
 
 use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
+use api::findings::{Alarm, Effect};
 use credentials::auth::{Permission, Verb};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, DowngradeInfo, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
     StatusRequest, StatusResponse,
 };
-use replica::node::{Alarm, RoleName};
+use replica::node::RoleName;
 use service::peer_requests::{self, ask_others};
 use service::{Operation, Reader, RequestContext, cluster, maintenance};
 use state::{ChangedKeys, Meter, Range, View};
-
-/// etcd's tools take a member with an entry in `errors` for unhealthy, and RKE2 does not start on
-/// one. These alarms are advice or concern another member, and this one serves as usual.
-const NOT_ERRORS: [Alarm; 10] = [
-    Alarm::HistoryShort,
-    Alarm::Backup,
-    Alarm::ClockDiffers,
-    Alarm::SettingsDiffer,
-    Alarm::TokensDiffer,
-    Alarm::PeerSilent,
-    Alarm::LearnerStalled,
-    Alarm::SnapshotRefused,
-    Alarm::ForeignMember,
-    Alarm::DuplicateMember,
-];
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
     let status = call.node().status();
     let leaderless = status.leader.is_none().then(|| NO_LEADER.1.into_owned());
-    let faults = cluster::alarms(&call).into_iter().filter(|it| !NOT_ERRORS.contains(it));
+    // etcd's tools take a member with `errors` for unhealthy, and RKE2 does not start on one.
+    let faults = cluster::alarms(&call).into_iter().filter(|it| it.kind().effect > Effect::None);
     Ok(call.reply(&StatusResponse {
         header: call.newest_header(),
         version: call.config.etcd.version.clone(),

@@ -42,7 +42,7 @@ fn committing_voters(facts: &Facts) -> usize {
         let Some(report) = facts.reports.get(&member.id) else { return false };
         let mut raised = Alarm::ALL.into_iter().filter(|alarm| report.raises(*alarm));
         member.voter
-            && !raised.any(|alarm| alarm.kind().effect == Some(Effect::CannotCommit))
+            && !raised.any(|alarm| alarm.kind().effect == Effect::CannotCommit)
             && report.observed.as_ref().is_none_or(|it| it.unavailable.is_none())
             && !is_cut_off(member, report)
             && !is_too_old(facts, member)
