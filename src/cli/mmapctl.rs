@@ -14,12 +14,15 @@ use ctl::signals::{Signals, apart};
 use ctl::{Common, Failure, show};
 use serde_json::json;
 
-use super::archive_reader::DirectReader;
+use super::help;
 use super::help::{Length, manual};
-use super::{Fatal, RestoreArgs, Verified, help, restore, verify, verify_transfer};
-use crate::auth::is_secret;
-use crate::node::backup::{BackupReader, Description};
+use super::offline::archive_reader::DirectReader;
+use super::offline::restore::{RestoreArgs, restore};
+use super::offline::verify::{Verified, verify, verify_transfer};
+use crate::exit::Fatal;
+use credentials::auth::is_secret;
 use files::Draft;
+use replica::node::backup::{BackupReader, Description};
 
 /// Read, write and administer an mmapd cluster.
 #[derive(Parser, Debug)]
@@ -244,10 +247,15 @@ impl Backup {
     /// Downloads the backup to a temporary file, then verifies, syncs and renames it.
     async fn run(&self, common: &Common) -> Result<(), Failure> {
         let name = self.file.to_str().unwrap_or_default();
-        if ["now", "verify", "enable", "disable"].contains(&name) {
+        let intended = match name {
+            "now" | "verify" | "enable" | "disable" => Some(format!("backups {name}")),
+            "list" | "ls" | "show" | "status" | "info" => Some("backups".to_owned()),
+            _ => None,
+        };
+        if let Some(command) = intended {
             show::aside(&format!(
-                "saving a backup file named \"{name}\"; for continuous backups, use `{} backups \
-                 {name}`",
+                "warning: saving a backup file named \"{name}\"; for continuous backups, use \
+                 `{} {command}`",
                 ctl::program()
             ));
         }

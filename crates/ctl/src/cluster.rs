@@ -9,23 +9,12 @@ use tokio::time::timeout;
 use super::endpoints::parse_time;
 use super::show;
 use super::{Common, Failure, Output, program};
+use api::findings::{Effect, Kind, MEMBER_UNREACHABLE};
 use api::show_duration;
 use client::{HealthFinding, Program, Programs, Role};
 
 /// How long to wait for the status of a node. After that it is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The findings with which a member responds, but cannot store writes or serve its clients.
-const DISABLING: [&str; 9] = [
-    "no-space",
-    "files-displaced",
-    "log-lost",
-    "log-damaged",
-    "database-damaged",
-    "database-rebuilding",
-    "not-a-member",
-    "member-too-old",
-    "member-not-serving",
-];
 
 /// The state of a node that does not respond. Scripts get the word of earlier releases.
 pub(super) fn unreachable(common: &Common, for_scripts: &str) -> String {
@@ -69,7 +58,7 @@ impl Cluster {
             Some(_) | None => common.client()?.programs().await.map_err(Failure::of_read)?,
         };
         match self.about {
-            None => list(common, &all).await,
+            None => list(common, all).await,
             Some(About::Id) => {
                 let id = &all.cluster_id;
                 show::either(common.output, &json!({ "cluster_id": id }), || {
@@ -159,15 +148,23 @@ pub(super) fn version(program: &Program) -> String {
 }
 
 /// Prints the members with their faults. Only the health check knows those, because a leader does
-/// not learn its followers' alarms.
-async fn list(common: &Common, all: &Programs) -> Result<(), Failure> {
+/// not learn its followers' alarms. It also finds a dead member before any timeout has expired.
+async fn list(common: &Common, mut all: Programs) -> Result<(), Failure> {
+    // JSON has no faults, and a leader notices a dead member within an election timeout.
+    let is_complete = common.output == Output::Json && all.leader == Some(all.told_by);
     let mut findings = Vec::new();
-    if common.output != Output::Json
-        && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
+    if !is_complete && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
     {
         findings = health.findings;
     }
-    table(common, all, &findings)
+    for it in all.members.iter_mut().filter(|it| has(&findings, MEMBER_UNREACHABLE, it.member.id)) {
+        it.answers = Some(false);
+    }
+    table(common, &all, &findings)
+}
+
+fn has(findings: &[HealthFinding], kind: Kind, member: u64) -> bool {
+    findings.iter().any(|found| found.name == kind.name && found.member == Some(member))
 }
 
 fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<(), Failure> {
@@ -177,9 +174,8 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
     let row = |it: &Program| {
         let (version, answers) = (version(it), it.answers);
         let it = &it.member;
-        let fault = DISABLING.into_iter().find(|name| {
-            findings.iter().any(|found| found.name == *name && found.member == Some(it.id))
-        });
+        let fault = Kind::all()
+            .find(|kind| kind.effect >= Effect::CannotServe && has(findings, *kind, it.id));
         // A new leader counts from 0 for a member that has not responded to it yet.
         let lag = it.lag.filter(|_| answers != Some(false) || it.match_index != Some(0));
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));
@@ -189,7 +185,7 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
             role(it.role),
             match (answers, fault) {
                 (Some(false), _) => unreachable(common, "silent"),
-                (_, Some(fault)) => fault.into(),
+                (_, Some(fault)) => fault.name.into(),
                 (Some(true), None) => "ok".into(),
                 (None, None) => "-".into(),
             },
@@ -281,7 +277,7 @@ impl Member {
         let url_of = |url: &str| common.member_url(url);
         let members = match self {
             Self::List => {
-                return list(common, &client.programs().await.map_err(Failure::of_read)?).await;
+                return list(common, client.programs().await.map_err(Failure::of_read)?).await;
             }
             Self::Add { id, url } => client.add_member(*id, &url_of(url)).await?,
             Self::Promote { id } => client.set_voter(*id, true).await?,

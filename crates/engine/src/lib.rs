@@ -9,7 +9,6 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
-mod alarm;
 mod archive_log;
 mod backlog;
 pub mod bootstrap;
@@ -31,11 +30,11 @@ pub use self::core::duplicate::refuse_duplicate;
 pub use self::core::sweep::HistoryLimits;
 pub use self::core::{Core, CoreOptions, StepTimer, peak_dirty_bytes};
 pub use accounts::AccountsMirror;
-pub use alarm::Alarm;
+pub use api::findings::Alarm;
 pub use archive_log::ArchiveLog;
 pub use backlog::Backlog;
 pub use forwarding::{decode_reply, encode_reply};
-pub use membership::{MemberChange, MembershipError, TransferError};
+pub use membership::{MemberChange, MembershipError, TransferError, count_voters};
 pub use messages::{
     APPLY_LAG_MAX, Actions, Answer, Arrived, Channel, Event, Garbage, Measured, Now, Outgoing,
     Replaced, SnapshotTransfer, Stall,

@@ -11,25 +11,26 @@ mod old_members;
 mod report;
 
 use super::first_member::{check_alone, start_alone};
-use super::journal::{Inherited, Journal};
-use super::setup::{block_on, conflict};
-use crate::cli::archive_reader::show_progress;
-use crate::cli::exit::Fatal;
-use crate::cli::node_files::bar;
-use crate::cli::print;
-use crate::cli::rollback::Rollback;
-use crate::config::{Config, Sources};
-use crate::node::offline::restore::{self, Draft, RestoreError};
-use crate::node::offline::{Files, Survey};
-use crate::node::{self, DataDir, Handle, node_ids};
-use crate::service::enrollment::stored_roster;
+use crate::cli::offline::archive_reader::show_progress;
+use crate::cli::offline::node_files::bar;
+use crate::cli::offline::rollback::Rollback;
+use crate::cli::output::print;
+use crate::exit::Fatal;
+use crate::server::managed::journal::{Inherited, Journal};
+use crate::server::managed::{block_on, conflict};
 use archive::Target;
 use archive::recovery::{self, Inputs, Plan, RecoverySource};
 use credentials::pki::PrivateKey;
 use machine::Machine;
 use old_members::OldCluster;
 use raft::types::{Index, LogId, Membership, NodeId};
+use replica::node::bootstrap::RecoveredData;
+use replica::node::offline::restore::{self, Draft, RestoreError};
+use replica::node::offline::{Files, Survey};
+use replica::node::{self, DataDir, Handle, node_ids};
 use report::Recovered;
+use service::enrollment::stored_roster;
+use settings::{Config, Sources};
 use state::View;
 use store::StoreError;
 
@@ -113,12 +114,13 @@ fn plan_and_replace(
     let config = &machine.config;
     let ca_keys = machine.setup.as_ref().map(|setup| authority::surviving_keys(args, setup));
     let ca_keys = ca_keys.transpose()?.unwrap_or_default();
+    let identity = args.identity.as_deref().inspect(|path| ctl::show::warn_if_exposed(path));
     let inputs = Inputs {
         config,
         survivor,
         cluster: u128::from_str_radix(&config.cluster.id, 16).ok(),
         url: args.archive_url(),
-        identity: args.identity.as_deref().inspect(|path| ctl::show::warn_if_exposed(path)),
+        identity: (identity.unwrap_or(&config.backup.identity), "--identity"),
         target: Target::Latest,
     };
     let progress = bar(0, "restoring");
@@ -205,14 +207,13 @@ impl Recovery<'_> {
         let chosen = survivor.filter(|_| source == RecoverySource::Survivor);
         let archived = LogId { index: Index(self.plan.latest().index), ..LogId::default() };
         let roster = self.machine.setup.as_ref().and_then(|_| stored_roster(view));
-        let old = OldCluster {
-            id: format!("{cluster:032x}"),
+        let data = RecoveredData {
             membership,
-            roster: roster.as_ref(),
             survivor: survivor.map(|it| it.identity.node),
             last: chosen.map_or(archived, |it| it.last),
             committed: chosen.map_or(archived, |it| it.committed).index,
         };
+        let old = OldCluster { id: format!("{cluster:032x}"), roster: roster.as_ref(), data };
         old.check(self.machine.credentials.as_ref())
     }
 

@@ -7,7 +7,6 @@ mod events;
 mod findings;
 mod members;
 mod protection;
-mod remedies;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -19,10 +18,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use api::answers::{ClusterBody, Member, Role, StatusBody};
+use api::findings::Alarm;
 use api::health::{Health, MemberHealth, Observations, Severity, Verdict};
 use api::moment;
 use findings::Findings;
-use replica::node::Alarm;
+use raft::types::Membership;
 use state::Quota;
 use state::events::StoredEvent;
 
@@ -34,6 +34,7 @@ pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token};
 pub(super) struct Facts {
     /// The cluster as the node that runs the checks knows it.
     pub(super) local: ClusterBody,
+    pub(super) joint: Option<Membership>,
     /// The members that responded, and that node itself.
     pub(super) reports: BTreeMap<u64, Report>,
     /// The other members, with a predicate such as "is unreachable".
