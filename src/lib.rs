@@ -16,15 +16,3 @@ pub mod server;
 pub use ::client;
 #[doc(inline)]
 pub use ::linear;
-
-// For the tests.
-#[doc(hidden)]
-pub use credentials::{Credentials, auth, tls};
-#[doc(hidden)]
-pub use replica::{node, peers};
-#[doc(hidden)]
-pub use service::Resources;
-#[doc(hidden)]
-pub use settings as config;
-#[doc(hidden)]
-pub use telemetry::{logs, metrics};

@@ -1,6 +1,7 @@
 //! Clients that are slow, silent, too many, too large or malformed, against real processes: they
 //! lose their connection or get a refusal, and the others notice nothing.
 
+use crate::support::client::uninterrupted;
 use crate::support::process;
 use crate::support::timing::{DEADLINE, no_pauses};
 use std::collections::BTreeSet;
@@ -215,7 +216,7 @@ fn a_batch_counts_what_it_has_not_written() {
     let mut answer = String::new();
     while !answer.contains("overloaded") {
         let mut bytes = [0; 4096];
-        let count = large.read(&mut bytes).expect("an answer");
+        let count = uninterrupted(|| large.read(&mut bytes)).expect("an answer");
         assert!(count > 0, "it ended: {answer}");
         answer.push_str(&String::from_utf8_lossy(&bytes[..count]));
     }
@@ -233,7 +234,7 @@ fn a_batch_counts_what_it_has_not_written() {
     let mut answer = String::new();
     while !answer.contains("\"end\":true") {
         let mut bytes = [0; 4096];
-        let count = many.read(&mut bytes).expect("an answer");
+        let count = uninterrupted(|| many.read(&mut bytes)).expect("an answer");
         assert!(count > 0, "it ended: {answer}");
         answer.push_str(&String::from_utf8_lossy(&bytes[..count]));
     }
@@ -291,7 +292,7 @@ fn an_answer_that_is_made_and_not_taken_is_given_up_too() {
     let mut stalled = wait("the one place", || {
         let mut stream = connect(node.addr);
         stream.write_all(gets.as_bytes()).ok()?;
-        stream.peek(&mut [0; 12]).ok()?;
+        uninterrupted(|| stream.peek(&mut [0; 12])).ok()?;
         let mut begun = [0; 12];
         stream.read_exact(&mut begun).ok()?;
         (&begun == b"HTTP/1.1 200").then_some(stream)

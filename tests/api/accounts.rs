@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use testing::Rng;
 
 use super::auth::{ask, guarded};

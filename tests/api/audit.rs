@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 

@@ -45,7 +45,7 @@ fn logins_name_their_user_but_no_secret() {
     let long = "\u{20ac}".repeat(1000);
     assert_eq!(log_in(etcd, &long, "wrong")[1], "\u{20ac}".repeat(42) + "...");
     // Each of these has another caller, so that its line is not counted as a repetition.
-    let token = mmapd::auth::new_token().expect("random numbers");
+    let token = credentials::auth::new_token().expect("random numbers");
     for (caller, path, name, password) in [
         ("app", etcd, &*token, "wrong"),
         ("app", rest, "admin", "wrong"),

@@ -5,11 +5,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use credentials::auth::{AuthStore, Hash, SharedAuthStore};
 use http::{Connection, Reply, Server};
-use mmapd::auth::{AuthStore, Hash, SharedAuthStore};
-use mmapd::config::Config;
 use process::{Cluster, Node, wait};
 use rustix::process::Signal;
+use settings::Config;
 
 const SECRET: &str = "a-secret-of-nodes-with-enough-characters";
 
@@ -266,7 +266,7 @@ fn watch(server: &Server, token: &str) -> Connection {
 #[test]
 fn a_watch_ends_with_its_token() {
     let access_of = |tokens: &str| access(tokens, SECRET);
-    let end = date(mmapd::node::wall_ms() + 3000);
+    let end = date(replica::node::wall_ms() + 3000);
     let short = tokens().replace("2026-01-01T00:00:00Z", &end);
     let known = access_of(&short);
     let server = with_access(known.clone());
@@ -746,6 +746,6 @@ fn the_command_makes_what_the_files_take() {
     assert_eq!(caller.name(), "ci");
     let (code, secret) = run(dir.path(), &["token", "--peer"]);
     assert_eq!(code, Some(0));
-    assert_eq!(mmapd::auth::read_secrets(&secret).expect("one").len(), 1);
+    assert_eq!(credentials::auth::read_secrets(&secret).expect("one").len(), 1);
     assert_ne!(run(dir.path(), &["token", "--peer"]).1, secret);
 }

@@ -1,8 +1,8 @@
 //! What a browser of keys needs: counts of folders, searches, revisions, differences, and the
 //! caller's rights.
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::auth::{ask, guarded};
 use crate::support::http::Server;

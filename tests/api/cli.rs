@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 
+use crate::support::client::uninterrupted;
 use crate::support::process::{free_port, probe_port};
 use crate::support::timing::DEADLINE;
 
@@ -234,7 +235,7 @@ fn a_node_says_ready_serves_metrics_and_ends_on_sigterm() {
     supervisor.set_read_timeout(Some(DEADLINE)).unwrap();
     let node = Running::start(dir.path(), &[("NOTIFY_SOCKET", socket.to_str().unwrap())]);
     let mut told = [0; 32];
-    let len = supervisor.recv(&mut told).unwrap();
+    let len = uninterrupted(|| supervisor.recv(&mut told)).unwrap();
     assert_eq!(&told[..len], b"READY=1");
     let metrics = node.get("/metrics");
     for name in ["mmapd_raft_term ", "mmapd_mmap_msyncs_total{file=\"log\"}", "mmapd_build_info{"] {
@@ -246,7 +247,7 @@ fn a_node_says_ready_serves_metrics_and_ends_on_sigterm() {
     let (code, log) = node.end();
     assert_eq!(code, Some(0), "{log}");
     assert!(log.contains("configuration reloaded") && log.contains("stopped"), "{log}");
-    let len = supervisor.recv(&mut told).unwrap();
+    let len = uninterrupted(|| supervisor.recv(&mut told)).unwrap();
     assert_eq!(&told[..len], b"STOPPING=1");
 }
 

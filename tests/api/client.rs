@@ -21,7 +21,7 @@ use client::{
     Batch, ChangeKind, Client, Cmp, Compare, ConnectFailure, Consistency, Done, Error, Event, If,
     Line, LockOptions, Meta, Op, OpResult, Outcome, Reason, Role, Watch,
 };
-use mmapd::config::Config;
+use settings::Config;
 use support::http::Server;
 use support::process::{Cluster, free_port, pause, poll_steadily, wait, wait_for_more};
 use tokio::runtime::Runtime;

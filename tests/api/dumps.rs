@@ -42,7 +42,7 @@ fn exported(dir: &Path, args: &[&str]) -> Value {
     let mut map: Value = serde_json::from_slice(&export.stdout).unwrap();
     for (key, most) in [("soon", 3_600_000), ("worker", 7_200_000)] {
         let ttl = map[key]["ttl"].take();
-        let ttl = mmapd::config::parse_duration(ttl.as_str().unwrap()).unwrap().as_millis();
+        let ttl = settings::parse_duration(ttl.as_str().unwrap()).unwrap().as_millis();
         assert!((most - 600_000..=most).contains(&ttl), "{key} ends in {ttl} ms");
     }
     map

@@ -1,7 +1,7 @@
 //! Who may list members and alarms through etcd's API, and how the gateway reports a denied stream.
 
-use mmapd::config::Config;
 use serde_json::json;
+use settings::Config;
 
 use super::accounts::{Caller, secure};
 use super::auth::guarded;

@@ -5,8 +5,8 @@ use etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,
     PutResponse, ServingStatus, SnapshotRequest, SnapshotResponse,
 };
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::auth::ask;
 use super::revoked::access;

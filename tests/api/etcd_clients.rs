@@ -9,8 +9,8 @@ use etcd::messages::{
     RangeResponse, WatchRequest, WatchResponse,
 };
 use flate2::write::GzEncoder;
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::etcd_calls::{call, put};
 use super::revoked::access;
@@ -121,7 +121,7 @@ fn large_writes_wait_for_memory() {
 
 #[test]
 fn a_repeated_lease_is_renewed_once_in_an_entry() {
-    let mut batch = mmapd::node::RenewalBatch::default();
+    let mut batch = replica::node::RenewalBatch::default();
     assert!((0..100).all(|other| batch.add(&[7; 1000]) && batch.add(&[100 + other])));
     let state::Command::KeepAlive { ids } = batch.command() else { panic!("a renewal") };
     assert_eq!(ids.len(), 101);

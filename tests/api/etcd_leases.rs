@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::auth::ask;
 use crate::support::http::Server;

@@ -8,9 +8,9 @@ use etcd::messages::{
     SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse,
 };
 use etcd::reflection::{ServerReflectionRequest, ServerReflectionResponse};
-use mmapd::config::Config;
-use mmapd::node::backup::BackupReader;
+use replica::node::backup::BackupReader;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::etcd_calls::{call, put};
 use super::revoked::access;

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use mmapd::config::Config;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use settings::Config;
 
 use crate::cli::{Running, expect, output};
 use crate::support::http::{Connection, Server};
@@ -312,7 +312,7 @@ fn a_time_to_live_in_an_import_may_be_a_number_of_seconds() {
         let export = output(dir, &["export"], &[]);
         let map: serde_json::Value = serde_json::from_slice(&export.stdout).unwrap();
         for (key, value) in map.as_object().unwrap() {
-            let left = mmapd::config::parse_duration(value["ttl"].as_str().unwrap()).unwrap();
+            let left = settings::parse_duration(value["ttl"].as_str().unwrap()).unwrap();
             assert!((2900..=3000).contains(&left.as_secs()), "{key} ends in {left:?}");
         }
         fs::remove_dir_all(dir.join("data")).unwrap();

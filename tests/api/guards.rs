@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use client::{Client, Error, LockOptions};
-use mmapd::config::Config;
 use rustix::process::{Pid, Signal, kill_process};
+use settings::Config;
 use support::http::Server;
 use support::process::wait;
 

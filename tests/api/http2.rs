@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd::messages::PutResponse;
 use h2::Reason;
-use mmapd::config::Config;
+use settings::Config;
 
 use super::tls::{Authority, alone, runtime, secure, trusting};
 use crate::support::etcd::Http2;

@@ -9,8 +9,8 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use http::Server;
-use mmapd::config::Config;
 use serde_json::{Value as Json, json};
+use settings::Config;
 
 /// One request, and its answer line by line, as it comes.
 struct Stream {

@@ -6,7 +6,7 @@ use crate::support::timing::quick_elections;
 use std::fs;
 use std::io::Write;
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use process::{Cluster, Node, Reply, wait};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};

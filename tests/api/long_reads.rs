@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use http::Server;
-use mmapd::config::Config;
+use settings::Config;
 
 /// Enough that searching them in the past takes longer than a probe.
 const KEYS: usize = 20_000;

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use client::{Client, Cmp, Compare, Error, LockOptions, Op, OpResult};
-use mmapd::config::Config;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+use settings::Config;
 use support::http::Server;
 
 /// What URLs, proxies and shells treat specially, and some bytes that are no text.

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use http::Server;
-use mmapd::config::Config;
 use serde_json::Value as Json;
+use settings::Config;
 
 const METHODS: [&str; 6] = ["get", "head", "put", "post", "patch", "delete"];
 

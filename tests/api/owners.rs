@@ -1,7 +1,7 @@
 //! Leases and idempotency keys belong to the owner of a token.
 
-use mmapd::auth::{AuthStore, SharedAuthStore};
-use mmapd::config::Config;
+use credentials::auth::{AuthStore, SharedAuthStore};
+use settings::Config;
 
 use super::auth::{ask, sha256};
 use crate::support::http::{Connection, Server};

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::http::Server;
-use mmapd::config::Config;
+use settings::Config;
 use state::KEY_MAX;
 
 /// Returns the status, and the first line of the body.

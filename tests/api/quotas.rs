@@ -1,9 +1,9 @@
 //! Storage and rate quotas, through both APIs.
 
+use credentials::auth::{AuthStore, SharedAuthStore};
 use etcd::messages::{PutRequest, PutResponse, RangeResponse};
-use mmapd::auth::{AuthStore, SharedAuthStore};
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::accounts::{Caller, secure};
 use super::auth::{ask, sha256};

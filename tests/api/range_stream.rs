@@ -1,8 +1,8 @@
 //! etcd 3.7's `RangeStream`.
 
 use etcd::messages::{RangeRequest, RangeResponse, RangeStreamResponse};
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use testing::Rng;
 
 use super::etcd_calls::{call, put};

@@ -1,7 +1,7 @@
 //! A renewal reports the loss of a lock or key, without further permissions or rate quota.
 
-use mmapd::auth::{AuthStore, SharedAuthStore};
-use mmapd::config::Config;
+use credentials::auth::{AuthStore, SharedAuthStore};
+use settings::Config;
 
 use super::auth::sha256;
 use super::quotas::Teams;

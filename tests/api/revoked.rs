@@ -4,8 +4,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use mmapd::auth::{AuthStore, SharedAuthStore};
-use mmapd::config::Config;
+use credentials::auth::{AuthStore, SharedAuthStore};
+use settings::Config;
 
 use super::auth::{ask, date, sha256};
 use crate::support::http::{Connection, Server};
@@ -122,6 +122,6 @@ fn a_token_that_is_removed_ends_all_that_it_began() {
 
 #[test]
 fn a_token_that_expires_ends_all_that_it_began() {
-    let end = || date(mmapd::node::wall_ms() + 2000);
+    let end = || date(replica::node::wall_ms() + 2000);
     all_end(|| access(&format!("expires = {}", end())));
 }

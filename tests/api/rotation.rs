@@ -1,7 +1,7 @@
 //! Rotating and extending tokens.
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use crate::accounts::{secure, watch};
 use crate::support::http::Server;

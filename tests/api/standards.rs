@@ -1,7 +1,7 @@
 //! HTTP as its standards and other programs mean it: bodies that are parts or compressed, refusals
 //! before the body, heads that are too large, types that are weighed, and caches.
 
-use mmapd::config::Config;
+use settings::Config;
 
 use crate::support::http::{Connection, Reply, Server};
 

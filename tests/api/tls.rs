@@ -1,5 +1,6 @@
 //! TLS: between clients and nodes, and between nodes, from outside.
 
+use crate::support::client::uninterrupted;
 use crate::support::process;
 use crate::support::timing::{DEADLINE, no_pauses};
 use std::fs;
@@ -287,7 +288,7 @@ fn stalled_tls_handshake_times_out() {
         let mut stream = std::net::TcpStream::connect(cluster.nodes[0].addr).expect("it listens");
         stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
         stream.write_all(begun).expect("it listens");
-        let end = stream.read(&mut [0; 64]);
+        let end = uninterrupted(|| stream.read(&mut [0; 64]));
         let closed = matches!(&end, Ok(0))
             || matches!(&end, Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset);
         assert!(closed, "{end:?}");
@@ -380,7 +381,7 @@ fn one_port_speaks_http_and_https_while_a_cluster_moves() {
     assert_eq!(vote.status, 400, "it is heard, and is no message");
 
     silent.set_read_timeout(Some(DEADLINE)).expect("not zero");
-    let end = silent.read(&mut [0; 64]);
+    let end = uninterrupted(|| silent.read(&mut [0; 64]));
     assert!(matches!(end, Ok(0)), "{end:?}");
     assert!(begun.elapsed() > Duration::from_secs(4), "closed after {:?}", begun.elapsed());
 

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use follower::Follower;
 use http::{Connection, Server};
-use mmapd::config::Config;
+use settings::Config;
 
 macro_rules! transcripts {
     (
@@ -562,10 +562,12 @@ fn a_place_in_the_queue_ends_with_its_lease() {
 #[test]
 fn waiting_keeps_the_lease_of_the_place_alive() {
     repeat_if_too_slow(std::time::Duration::from_secs(2), |ttl| {
-        let server = Server::start(Config::default());
+        let mut config = Config::default();
+        config.limits.max_timeout = std::time::Duration::from_mins(10);
+        let server = Server::start(config);
         let (_, first) = lock_answer(ask_for_lock(&server, r#"{"ttl":"1h"}"#));
         let waiting = if_within(ttl / 3, || {
-            let wish = format!(r#"{{"ttl":{},"owner":"w","wait":"60s"}}"#, ttl.as_secs());
+            let wish = format!(r#"{{"ttl":{},"owner":"w","wait":"10m"}}"#, ttl.as_secs());
             let waiting = ask_for_lock(&server, &wish);
             wait("w in the queue", || queue(&server) == ["w"]);
             waiting

@@ -5,8 +5,8 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use credentials::auth::Hash;
 use etcd::messages::RangeResponse;
-use mmapd::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testing::jwt::SIGNERS;

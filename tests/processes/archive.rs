@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::support::process::{Cluster, Node, free_port, stays, wait};
 use api::moment;
-use mmapd::node::wall_ms;
+use replica::node::wall_ms;
 
 /// The published test key of the `age` crate.
 pub(crate) const PRIVATE_KEY: &str =

@@ -17,7 +17,7 @@ use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, now};
 use crate::clocks::{follow_file, library, set_clock};
 use crate::support::process::{free_port, wait};
 use api::moment;
-use mmapd::node::wall_ms;
+use replica::node::wall_ms;
 
 const S3_URL: &str = "s3://bucket/archive";
 const PAGE: usize = 4;

@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 
 use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has};
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::timing::quick_elections;
 
 /// A second public key, whose private key nobody has.
 const LOST_KEY: &str = "age1ng2g4td9jrcp5vvvzstdvseyzn2fz9hrdxes44wkphzjajd0fvsqc03vq6";
@@ -294,6 +295,7 @@ fn truncated_objects_and_losses_during_a_restart_raise_the_alarm() {
 
 #[test]
 fn an_orderly_stop_of_all_nodes_leaves_every_write_in_the_archive() {
+    quick_elections();
     let mut it = Fixture::new(3, "");
     it.cluster.nodes.iter_mut().for_each(|node| set(node, "INTERVAL", "1h"));
     for order in ["the leader first", "the leader last", "all at once"] {

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::archive::{PRIVATE_KEY, PUBLIC_KEY, has, run};
 use crate::support::process::{Node, Reply, free_port, stays, wait};
+use crate::support::timing::quick_elections;
 
 const TOKEN: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCD";
 
@@ -23,6 +24,8 @@ pub(crate) struct Pods {
 impl Pods {
     /// The first `listed` nodes list each other. The rest list all five.
     pub(crate) fn new(listed: usize) -> Self {
+        // A member is replaced only after an election timeout without a response.
+        quick_elections();
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("token"), format!("\u{feff}{TOKEN}\r\n")).expect("a file");
         fs::write(dir.path().join("secret"), "s".repeat(32)).expect("a file");

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::accounts::{ask, ok, set_tokens};
 use crate::support::etcd::{Exchange, Http2, RANGE, message};
 use crate::support::process::{Cluster, Node, stays, wait};
+use crate::support::timing::no_pauses;
 
 const BATCHED: &str = "mmapd_http_batched_reads_total";
 
@@ -287,6 +288,7 @@ fn a_rate_quota_counts_each_call_of_a_batch_once() {
 
 #[test]
 fn a_slow_call_is_logged_with_the_time_in_its_batch() {
+    no_pauses();
     let mut cluster = start(
         2,
         "[limits]\nrequest_timeout = '60s'\n[log]\nslow_request = '200ms'\nslow_request_keys = true",

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, pause, wait};
+use crate::support::timing::quick_elections;
 
 /// By how many seconds the clocks of the three nodes are wrong, one row after the other.
 const OFFSETS: [[i64; 3]; 4] =
@@ -84,6 +85,7 @@ impl Drop for Done<'_> {
 
 #[test]
 fn wrong_clocks_end_nothing_that_is_kept_alive() {
+    quick_elections();
     let Some(library) = library() else { return };
     let mut cluster = Cluster::new(3, "");
     cluster.nodes.iter_mut().for_each(|node| follow_file(node, &library));
@@ -123,6 +125,7 @@ fn wrong_clocks_end_nothing_that_is_kept_alive() {
 
 #[test]
 fn a_restored_backup_keeps_the_time_that_was_left() {
+    quick_elections();
     let Some(library) = library() else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();

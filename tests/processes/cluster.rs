@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::load::Load;
-use crate::support::timing::{DEADLINE, if_within, no_pauses, quick_elections};
+use crate::support::timing::{DEADLINE, default_timeouts, if_within, no_pauses, quick_elections};
 use rustix::process::{Resource, Signal};
 use support::process::{Client, Cluster, Node, free_port, stays, wait, wait_for_more};
 
@@ -399,6 +399,7 @@ fn the_data_of_another_node_is_left_alone() {
 
 #[test]
 fn mistakes_in_the_configuration_are_named() {
+    default_timeouts();
     let cases = [
         ("an unknown key", "[node]\nid = 1\nlissten = \"127.0.0.1:1\"\n", "lissten"),
         ("a wrong type", "[node]\nid = \"one\"\n", "node.id"),
@@ -658,8 +659,7 @@ fn a_clean_store_is_not_accused() {
 fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     const LEN: usize = 8 << 20;
     const OVERWRITES: u8 = 20;
-    // On a busy machine, the overwrites outlast the default write timeout.
-    let tuning = "[limits]\nvalue = '8MiB'\n[http]\nwrite_timeout = '10m'\n\
+    let tuning = "[limits]\nvalue = '8MiB'\n\
                   [storage]\ncheckpoint_interval = '200ms'\nhistory_bytes = '1MiB'\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
@@ -716,6 +716,7 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
 /// Any node takes the wish; who cannot lead is refused with the reason.
 #[test]
 fn leadership_moves_where_it_is_asked_to() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     let move_to = |node: &Node, body: &str| {
         let reply = node.client().ask("POST", "/v1/cluster/leader", &[], body.as_bytes());
@@ -780,6 +781,7 @@ fn post(client: &mut Client, path: &str, body: &str) -> serde_json::Value {
 /// somebody cares.
 #[test]
 fn leases_are_kept_alive_through_a_follower_and_end_by_themselves() {
+    quick_elections();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let mut follower = cluster.nodes[(leader + 1) % 3].client();

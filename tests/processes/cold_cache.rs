@@ -6,6 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::support::process::{Client, Cluster, Node, wait};
+use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
 const SLOW_DISK: &str = r#"
@@ -23,6 +24,7 @@ fn stop(node: &mut Node) {
 
 #[test]
 fn a_leader_keeps_leading_while_it_waits_for_pages() {
+    no_pauses();
     const WRITES: usize = 400;
     let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = '3s'\n");
     let node = &mut cluster.nodes[0];

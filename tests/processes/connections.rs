@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
@@ -14,6 +13,7 @@ use socket2::{Domain, Socket, Type};
 use crate::net::Net;
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, pause, wait, whole_machine};
+use crate::support::timing::{DEADLINE, no_pauses};
 
 /// Enough for the connections of a test, on both of their ends.
 pub(crate) fn raise_own_limit() {
@@ -25,7 +25,7 @@ pub(crate) fn raise_own_limit() {
 /// A connection that has got one answer and stays open. `None`: it was refused.
 fn keep_alive(addr: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(addr).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("not zero");
+    stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
     stream.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").ok()?;
     let count = stream.read(&mut [0; 4096]).ok()?;
     (count > 0).then_some(stream)
@@ -115,7 +115,7 @@ fn watch(addr: SocketAddr) -> Option<TcpStream> {
 }
 
 fn watch_on(mut stream: TcpStream) -> Option<TcpStream> {
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("not zero");
+    stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
     stream.write_all(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n").ok()?;
     let mut begun = [0; 12];
     stream.read_exact(&mut begun).ok()?;
@@ -136,6 +136,7 @@ fn a_lone_caller_gets_all_watches_and_another_one_a_reserve() {
 
 #[test]
 fn a_slow_and_steady_download_finishes() {
+    no_pauses();
     // Less than the kernel needs to empty a large buffer at this pace.
     let cluster = Cluster::start(1, "[http]\nwrite_timeout = \"1s\"\n");
     let node = &cluster.nodes[0];
@@ -145,7 +146,7 @@ fn a_slow_and_steady_download_finishes() {
     socket.set_recv_buffer_size(64 << 10).expect("a socket");
     socket.connect(&node.addr.into()).expect("it listens");
     let mut stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("not zero");
+    stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
     let get = b"GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(get).expect("it listens");
     let (mut piece, mut taken) = (vec![0; 32 << 10], 0);

@@ -22,7 +22,7 @@ mod sync;
 mod undo;
 
 use crate::support;
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, no_pauses};
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -386,6 +386,7 @@ fn runs(pid: &str) -> bool {
 
 #[test]
 fn who_loses_a_lock_is_ended_and_told() {
+    no_pauses();
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
     let dir = tempfile::tempdir().expect("a folder");

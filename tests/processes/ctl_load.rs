@@ -1,6 +1,7 @@
 //! `mmapctl` bench, torture, playground and debug, as real programs against real nodes.
 
 use crate::support;
+use crate::support::timing::{DEADLINE, quick_elections};
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,7 +9,6 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::Duration;
 
 use flate2::read::GzDecoder;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -117,7 +117,7 @@ impl Play {
     /// The next line that holds this.
     fn until(&mut self, part: &str) -> String {
         loop {
-            let line = self.lines.recv_timeout(Duration::from_secs(20));
+            let line = self.lines.recv_timeout(DEADLINE);
             let line = line.unwrap_or_else(|_| panic!("no {part:?} after {:?}", self.seen));
             self.seen.push(line.clone());
             if line.contains(part) {
@@ -248,7 +248,7 @@ fn bench_gives_its_writes_no_names() {
     });
     let args = ["--endpoint", &url, "--timeout", "200ms", "bench", "--operations", "1"];
     run(&[&args[..], &["--connections", "1", "--mix", "put"]].concat());
-    let head = heads.recv_timeout(Duration::from_secs(1)).expect("it asked");
+    let head = heads.recv_timeout(DEADLINE).expect("it asked");
     assert!(head.starts_with("put /v1/keys/mmapctl-bench/"), "{head}");
     assert!(!head.contains("idempotency-key"), "{head}");
 }
@@ -256,6 +256,7 @@ fn bench_gives_its_writes_no_names() {
 /// A node that hangs costs what one request costs, not that for every key.
 #[test]
 fn torture_leaves_a_node_that_does_not_answer() {
+    quick_elections();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let hung = &cluster.nodes[(leader + 1) % 3];
@@ -387,7 +388,7 @@ fn a_history_that_no_register_explains_is_refused() {
 fn a_debug_archive_has_all_pages_and_no_secrets() {
     let dir = tempfile::tempdir().expect("a directory");
     let tokens = dir.path().join("tokens.toml");
-    let hash = mmapd::auth::Hash::of(b"planted-token");
+    let hash = credentials::auth::Hash::of(b"planted-token");
     let all = format!(
         "anonymous = []\n[[roles]]\nname = \"all\"\n\
          rights = [{{ verbs = [\"read\", \"write\", \"observe\"] }}]\n\

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::etcd::{Http2, gateway, message, number};
 use crate::support::process::{Client, Cluster, Node, free_port, pause, wait};
+use crate::support::timing::quick_elections;
 
 #[test]
 fn json_and_rest_see_the_same_while_leaders_are_killed() {
@@ -80,6 +81,7 @@ fn json_and_rest_see_the_same_while_leaders_are_killed() {
 
 #[test]
 fn a_client_learns_when_to_try_another_node() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "[limits]\nrequest_timeout = \"1s\"\n");
     let addr = cluster.nodes[0].addr;
     let (plain, mut strict) = (Http2::to(addr), Http2::to(addr));

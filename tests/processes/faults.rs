@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use bytes::Bytes;
-use mmapd::node::{Actions, Answer, Core, CoreOptions, Event, Now, OpenOptions, Parts, open};
+use replica::node::{Actions, Answer, Core, CoreOptions, Event, Now, OpenOptions, Parts, open};
 use state::{Applied, Command as Order, Conditions, Lifetime, RULES, Sweep, View};
 
 use crate::skip::require;

@@ -113,7 +113,7 @@ fn check_reports_every_kind_of_corrupt_marker() {
     let mut cluster = Cluster::start(1, "");
     let node = &mut cluster.nodes[0];
     stop(node);
-    let names = mmapd::node::Marker::ALL.map(|it| format!("db.mmapd.{}", it.extension()));
+    let names = replica::node::Marker::ALL.map(|it| format!("db.mmapd.{}", it.extension()));
     names.iter().for_each(|name| fs::write(node.dir.join(name), "?").expect("a file"));
     let (code, report) = mmapd(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
     assert!(code == Some(65) && names.iter().all(|name| report.contains(name)), "{report}");

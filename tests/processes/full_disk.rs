@@ -15,6 +15,7 @@ use crate::database_disk::Mounted;
 use crate::faults::{Undo, all_there, fill, node_in, put_some, put_until_refused, tmpfs};
 use crate::skip::require;
 use crate::support::process::{Cluster, Node, stays, wait};
+use crate::support::timing::quick_elections;
 
 fn has_alarm(node: &Node) -> bool {
     let status = node.status().unwrap_or_default();
@@ -178,6 +179,7 @@ fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
 /// All disks have the same size, as they do in practice, so all are full at the same time.
 #[test]
 fn when_all_disks_are_full_reads_and_deletions_go_on() {
+    quick_elections();
     let root = tempfile::tempdir().unwrap();
     let mut undo = Undo::default();
     let mut cluster = Cluster::new(3, SMALL);

@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use serde_json::json;
 use testing::Rng;
 

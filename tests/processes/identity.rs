@@ -8,6 +8,7 @@ use testing::jwt::SIGNERS;
 use crate::accounts::{ask, begin, ok, set_tokens};
 use crate::support::jwt::{Issuer, binding, fixed_issuer};
 use crate::support::process::{Cluster, Node, wait, wait_for_newest_rules};
+use crate::support::timing::default_timeouts;
 
 fn start(size: u64, settings: &str) -> Cluster {
     let mut cluster = Cluster::new(size, settings);
@@ -94,6 +95,7 @@ fn the_use_of_an_expiring_token_on_any_member_raises_the_gauge() {
 
 #[test]
 fn a_held_upgrade_stores_nothing_that_older_members_would_ignore() {
+    default_timeouts();
     let cluster = start(1, "[cluster]\nhold_upgrade = true\n");
     let node = &cluster.nodes[0];
     ok(node, "admin", "POST /v1/auth/tokens", json!({"name": "app"}));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::process::{Cluster, wait, wait_at_most};
+use crate::support::timing::quick_elections;
 
 const TINY_LOG: &str = "[storage]\nsegment = \"1MiB\"\ncheckpoint_log = \"1MiB\"\n\
                         checkpoint_interval = \"200ms\"\nlog_retain = \"1MiB\"\n";
@@ -32,6 +33,7 @@ pub(crate) fn damage(db: &Path, key: &str) -> usize {
 
 #[test]
 fn a_cluster_whose_databases_are_all_damaged_makes_whole_ones() {
+    quick_elections();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let (leader, _) = cluster.leader_after(0);
     let mut client = cluster.nodes[leader].client();

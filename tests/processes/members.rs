@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use crate::load::Load;
+use crate::support::timing::{no_pauses, quick_elections};
 use serde_json::{Value as Json, json};
 use support::process::{Client, Cluster, Node, Reply, free_port, wait, wait_for_more};
 
@@ -134,6 +135,7 @@ fn a_new_node_does_not_take_the_id_of_the_only_one() {
 
 #[test]
 fn the_second_member_votes_with_the_third_or_when_it_is_told_to() {
+    quick_elections();
     let dir = tempfile::tempdir().expect("a directory");
     let mut first = bare(1, dir.path(), &[]);
     first.start();
@@ -169,6 +171,7 @@ fn the_second_member_votes_with_the_third_or_when_it_is_told_to() {
 
 #[test]
 fn a_dead_machine_is_replaced_under_load() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let dir = tempfile::tempdir().expect("a directory");
@@ -318,6 +321,7 @@ fn the_leader_is_removed_and_another_one_goes_on() {
 
 #[test]
 fn what_would_harm_the_cluster_is_refused_with_the_reason() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (down, up) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -534,8 +538,9 @@ fn write_some(node: &Node, name: &str) {
 #[test]
 fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
     // The leader must still lead when the other one is back, or it forgets what that one has
-    // acknowledged.
-    let mut cluster = Cluster::start(3, "");
+    // acknowledged. Then it must miss its quorum.
+    no_pauses();
+    let mut cluster = Cluster::start(3, "raft.election_timeout = '4s'");
     let (leader, term) = cluster.leader_after(0);
     let (other, down) = ((leader + 1) % 3, (leader + 2) % 3);
     write_some(&cluster.nodes[leader], "early");
@@ -563,6 +568,7 @@ fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
 
 #[test]
 fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     write_some(&cluster.nodes[0], "early");
     cluster.settle();

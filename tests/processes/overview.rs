@@ -4,9 +4,11 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::process::{Cluster, wait};
+use crate::support::timing::quick_elections;
 
 #[test]
 fn one_node_speaks_for_all_that_answer() {
+    quick_elections();
     let cluster = Cluster::start(3, "");
     let get = |path: &str| cluster.nodes[0].client().get(path).expect("an answer");
     let reads = |more: &str| -> (u64, Value) {

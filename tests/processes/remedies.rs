@@ -8,6 +8,7 @@ use std::process::Command;
 
 use crate::skip::require;
 use crate::support::process::{Cluster, Node, free_port, metric, wait};
+use crate::support::timing::quick_elections;
 
 /// The user and group of the service, who are never root.
 const SERVICE: u32 = 65534;
@@ -213,6 +214,7 @@ fn a_node_that_is_installed_as_the_manual_says_warns_of_no_file() {
 /// ones. The third node has these.
 #[test]
 fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     let dir = cluster.nodes[0].dir.parent().expect("a folder").to_owned();
     write(&cluster.nodes[0], &["early"]);

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::support::etcd::{Http2, gateway, message, number};
 use crate::support::process::{Cluster, wait};
-use crate::support::timing::{no_pauses, quick_elections};
+use crate::support::timing::quick_elections;
 
 fn watch(key: &str) -> WatchRequest {
     message(json!({"create_request": {"key": key}}))
@@ -78,7 +78,7 @@ fn a_renewal_goes_to_the_next_leader_if_the_old_one_hangs() {
 
 #[test]
 fn leases_end_although_the_leader_changes_every_second() {
-    no_pauses();
+    quick_elections();
     let cluster = Cluster::start(3, "");
     let mut client = cluster.nodes[0].client();
     let locked = client.ask("POST", "/v1/locks/job", &[], br#"{"ttl":"2s"}"#);

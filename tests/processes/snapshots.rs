@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use crate::database_disk::Mounted;
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, stays, wait};
+use crate::support::timing::quick_elections;
 
 /// Files so small that the log is soon compacted away.
 const TINY_LOG: &str = r#"
@@ -61,6 +62,7 @@ fn stop_leader_during_transfer(cluster: &mut Cluster) -> Option<(usize, u64)> {
 /// nodes run. They can write only when the new leader's snapshot has replaced the old one's.
 #[test]
 fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
+    quick_elections();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let stopped = (0..5).find_map(|_| stop_leader_during_transfer(&mut cluster));
     let (leader, term) = stopped.expect("a transfer was interrupted");

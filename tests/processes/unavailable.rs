@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 
 use etcd::messages::{SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse};
-use mmapd::node::backup::BackupReader;
+use replica::node::backup::BackupReader;
 use serde_json::{Value as Json, json};
 
 use crate::support::etcd::{Exchange, Http2, gateway, message};
 use crate::support::process::{Cluster, Node, Reply, wait};
+use crate::support::timing::quick_elections;
 
 fn post(node: &Node, path: &str, body: &Json) -> Reply {
     node.client().ask("POST", path, &[], body.to_string().as_bytes()).expect("a response")
@@ -32,6 +33,7 @@ fn accepts_grpc(node: &Node) -> bool {
 
 #[test]
 fn a_removed_member_lets_its_clients_go_and_recovers_when_it_is_added_again() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     let grpc = Http2::to(cluster.nodes[2].addr);
     let request: WatchRequest = message(json!({"create_request": {"key": "a"}}));

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use crate::sse::{Message, open, watch};
 use bytes::Bytes;
-use mmapd::config::Config;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use settings::Config;
 use state::{Command, Content, Keep, KeyRange, Lifetime, Op, Txn};
 use support::http::Server;
 use support::process::{Client, Cluster, Node, Reply, metric, pause, wait};

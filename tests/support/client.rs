@@ -252,3 +252,13 @@ pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
     stream.set_nodelay(true).expect("a socket");
     stream
 }
+
+/// A signal interrupts reads that have a timeout, and each child that exits or stops sends one.
+pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}

@@ -6,15 +6,17 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::OnceLock;
 
-use mmapd::auth::SharedAuthStore;
-use mmapd::config::Config;
-use mmapd::metrics::{self, Metrics};
-use mmapd::node::{Consistency, Handle, Node};
-use mmapd::{Credentials, Resources};
+use credentials::Credentials;
+use credentials::auth::SharedAuthStore;
+use replica::node::{Consistency, Handle, Node};
+use service::Resources;
+use settings::Config;
 use state::{Applied, Command};
+use telemetry::metrics::{self, Metrics};
 use tokio::sync::watch;
 
 pub(crate) use super::client::Reply;
+use super::client::uninterrupted;
 use super::timing::{DEADLINE, Timing};
 
 /// A node alone, with files of its own, until it is dropped.
@@ -34,7 +36,7 @@ impl Server {
     }
 
     pub(crate) fn with_access(mut config: Config, access: SharedAuthStore) -> Self {
-        Timing::of_this_test().apply(&mut config);
+        Timing::of_this_test().for_single_node().apply(&mut config);
         let (stop, stopping) = watch::channel(false);
         let (tell, started) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -266,7 +268,7 @@ impl Connection {
     /// Waits for bytes; `false`: no more will come.
     fn fill(&mut self) -> bool {
         let mut bytes = [0; 16 << 10];
-        match self.stream.read(&mut bytes) {
+        match uninterrupted(|| self.stream.read(&mut bytes)) {
             Ok(0) => false,
             Ok(count) => {
                 self.read.extend_from_slice(&bytes[..count]);

@@ -15,7 +15,7 @@ pub(crate) const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 /// Seconds since 1970.
 pub(crate) fn now() -> u64 {
-    mmapd::node::wall_ms() / 1000
+    replica::node::wall_ms() / 1000
 }
 
 /// Valid claims with the given changes. `null` removes a claim.

@@ -152,6 +152,7 @@ pub(crate) struct Node {
     /// Options of `ulimit`.
     limits: Option<String>,
     timing: Timing,
+    may_pause: bool,
     child: Option<Child>,
     pauser: Mutex<Option<Pauser>>,
     /// Whether the test has sent `SIGSTOP`.
@@ -175,6 +176,7 @@ impl Node {
             env: Vec::new(),
             limits: None,
             timing: Timing::of_this_test(),
+            may_pause: Timing::of_this_test() == Timing::Long,
             child: None,
             pauser: Mutex::default(),
             is_frozen: AtomicBool::default(),
@@ -229,7 +231,9 @@ impl Node {
         let mut args = self.args.iter().peekable();
         let subcommand = args.next_if(|arg| !arg.starts_with('-'));
         words.extend(subcommand.map(Into::into));
-        if self.program == Path::new(MMAPD) && subcommand.is_none_or(|it| it != "etcd") {
+        let takes_config =
+            self.program == Path::new(MMAPD) && subcommand.is_none_or(|it| it != "etcd");
+        if takes_config && self.timing != Timing::Defaults {
             words.extend(["--config".into(), self.timing.config_file().into()]);
         }
         words.extend(args.map(Into::into));
@@ -240,9 +244,15 @@ impl Node {
     fn set_frozen(&self, is_frozen: bool) {
         self.stop_pauses();
         self.is_frozen.store(is_frozen, Ordering::Relaxed);
-        if !is_frozen && self.timing == Timing::Long {
+        if !is_frozen && self.may_pause {
             *self.pauser.lock().expect("no panic") = Pauser::start(self.process(), self.id);
         }
+    }
+
+    /// Ends the exemption from random pauses, for a running node that needed it only during setup.
+    pub(crate) fn allow_pauses(&mut self) {
+        self.may_pause = true;
+        self.set_frozen(false);
     }
 
     fn stop_pauses(&self) {
@@ -425,6 +435,9 @@ impl Cluster {
             let args = ["--config", "node.toml", "--config", "../tuning.toml"];
             let mut node = Node::new(id, addr.port(), &home, &args);
             (node.addr, node.space) = (addr, space);
+            if addrs.len() == 1 {
+                node.timing = node.timing.for_single_node();
+            }
             fs::write(home.join("node.toml"), config(id, addr, &addrs)).expect("a file");
             node
         });

@@ -62,6 +62,12 @@ impl Timing {
         TIMING.get()
     }
 
+    /// The timeouts for a cluster of one. Nobody can depose its leader, and a long election timeout
+    /// would delay the expiry of its first leases.
+    pub(super) fn for_single_node(self) -> Self {
+        self.max(Self::QuickElections)
+    }
+
     fn timeouts(self) -> &'static [Timeout] {
         match self {
             Self::Long | Self::NoPauses => &LONG_TIMEOUTS,

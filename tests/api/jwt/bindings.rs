@@ -1,7 +1,7 @@
 //! Which tokens a binding admits, and how they lose access.
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use testing::jwt::SIGNERS;
 
 use super::{assert_accepted, assert_rejected, with_binding};

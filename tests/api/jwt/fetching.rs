@@ -1,7 +1,7 @@
 //! Fetching the keys from an issuer that fails in various ways.
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use testing::jwt::SIGNERS;
 
 use super::{assert_accepted, assert_rejected, list_keys, with_binding};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use etcd::messages::{WatchRequest, WatchResponse};
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 
 use super::{assert_rejected, with_binding};
 use crate::accounts::{Caller, watch};

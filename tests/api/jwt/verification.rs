@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use testing::jwt::{SIGNERS, base64url, signing_input};
 
 use super::{assert_accepted, assert_rejected, with_binding};

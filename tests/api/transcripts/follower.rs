@@ -2,22 +2,24 @@
 //!
 //! What is answered has to be the same, byte for byte, as from a node alone, so the cluster
 //! begins as one does: the first election succeeds, in term 1, and its leader's own entry is
-//! the only one in the log. If that election times out, another cluster is started.
+//! the only one in the log. If a node is too slow for that, another cluster is started.
 
+use std::fs;
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use mmapd::node::DataDir;
-use mmapd::node::bootstrap::Joined;
 use raft::types::{Membership, NodeId};
+use replica::node::DataDir;
+use replica::node::bootstrap::Joined;
 use store::disk::LinuxDisk;
 
-use crate::support::process::{Cluster, wait};
+use crate::support::process::{Cluster, Node, wait};
+use crate::support::timing::{DEADLINE, no_pauses, repeat_if_too_slow};
 
-const TRIES: usize = 10;
 const FOLLOWER: usize = 0;
 const LEADER: usize = 1;
-/// The heartbeat interval also determines when a node first campaigns.
-const NO_CAMPAIGNS: &str = "raft.heartbeat = '1m'\nraft.election_timeout = '5m'";
+/// The scripts call every node `x`.
+const COMMON: &str = "http.hosts = 'x'\nraft.election_timeout = '5m'";
 
 /// Three nodes, one of which leads for as long as the transcript lasts.
 #[derive(Debug)]
@@ -29,22 +31,25 @@ impl Follower {
     /// Starts a cluster with these settings.
     pub(crate) fn start(settings: &str) -> Self {
         let (own, shared): (Vec<&str>, Vec<&str>) = settings.lines().partition(is_for_follower);
-        for _ in 0..TRIES {
-            // The scripts call every node by this name.
-            let mut cluster = Cluster::new(3, &format!("http.hosts = 'x'\n{}", shared.join("\n")));
+        let shared = format!("{COMMON}\n{}", shared.join("\n"));
+        no_pauses();
+        // The heartbeat interval determines when a node first campaigns.
+        let mut cluster = repeat_if_too_slow(Duration::from_millis(100), |heartbeat| {
+            let mut cluster = Cluster::new(3, &shared);
             settle_lives(&cluster);
-            for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != LEADER) {
+            for (at, node) in cluster.nodes.iter().enumerate() {
+                let ms = if at == LEADER { heartbeat } else { DEADLINE }.as_millis();
                 let own = if at == FOLLOWER { own.join("\n") } else { String::new() };
                 let path = node.dir.join("node.toml");
-                let tables = std::fs::read_to_string(&path).expect("a file");
-                std::fs::write(path, format!("{NO_CAMPAIGNS}\n{own}\n{tables}")).expect("a file");
+                let tables = fs::read_to_string(&path).expect("a file");
+                fs::write(path, format!("raft.heartbeat = '{ms}ms'\n{own}\n{tables}"))
+                    .expect("a file");
             }
             cluster.start_all();
-            if (cluster.leader_after(0), cluster.settle()) == ((LEADER, 1), 1) {
-                return Self { cluster };
-            }
-        }
-        panic!("the first election failed {TRIES} times");
+            (cluster.leader_after(0) == (LEADER, 1) && cluster.settle() == 1).then_some(cluster)
+        });
+        cluster.nodes.iter_mut().for_each(Node::allow_pauses);
+        Self { cluster }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use mmapd::config::Config;
 use serde_json::{Value, json};
+use settings::Config;
 use state::{Applied, Command, Granted};
 
 use super::wait;

@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
-use mmapd::config::Config;
+use settings::Config;
 
 use super::follower::Follower;
 use crate::support::http::{Connection, Reply, Server};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use mmapd::config::etcd::Options;
+use settings::etcd::Options;
 
 use super::{USAGE, text};
 

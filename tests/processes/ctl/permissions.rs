@@ -1,6 +1,6 @@
 //! What the holder of a limited token is told.
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 
 use super::support::process::Cluster;
 use super::{Ctl, FAILURE, text};

@@ -1,6 +1,6 @@
 //! `mmapctl quota`, `du` and `top` on three nodes.
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use serde_json::json;
 
 use super::support::process::{Cluster, wait};

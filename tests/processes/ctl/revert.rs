@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use serde_json::{Value as Json, json};
 
 use super::support::process::{Cluster, wait};

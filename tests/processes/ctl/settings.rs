@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 

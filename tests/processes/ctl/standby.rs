@@ -6,9 +6,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, PRECONDITION, text};
+use crate::support::timing::default_timeouts;
 
 #[test]
 fn a_standby_keeps_its_place_across_requests_and_restarts() {
+    default_timeouts();
     let mut cluster = Cluster::start(1, "[limits]\nmax_timeout = \"5s\"\n");
     let ctl = Ctl::of(&cluster);
     let token = ctl.json(&["lock", "acquire", "job", "--ttl=1h"])["token"].to_string();

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::site::Site;
 use crate::support::process::{pause, wait, wait_at_most};
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, quick_elections};
 
 /// Runs `work` during writes through every node, on old and new connections. None may fail.
 fn under_load(site: &Site, work: impl FnOnce()) {
@@ -47,7 +47,7 @@ fn wait_for_expiry(site: &Site, file: &str, seconds: u64) {
     let end = u64::from(credentials::tls::leaf(&site.read(file)).end());
     assert_ne!(end, 0);
     wait_at_most(DEADLINE + Duration::from_secs(seconds), "the certificate expires", || {
-        (mmapd::node::wall_ms() / 1000 > end + 1).then_some(())
+        (replica::node::wall_ms() / 1000 > end + 1).then_some(())
     });
 }
 
@@ -116,6 +116,7 @@ fn a_key_rotation_survives_crashes_and_a_lost_next_key() {
 
 #[test]
 fn a_rotation_ends_once_its_dead_member_is_replaced_or_removed() {
+    quick_elections();
     let mut site = Site::new().bootstrap(3, "");
     site.wait_for_voters(&[1, 2, 3]);
     let stall_rotation = |site: &mut Site, dead: usize| {
@@ -207,6 +208,7 @@ fn the_ca_is_rotated_under_load() {
 
 #[test]
 fn a_removed_members_certificate_is_rejected() {
+    quick_elections();
     let mut site = Site::new().bootstrap(3, "");
     site.wait_for_voters(&[1, 2, 3]);
     site.ca_key(2);

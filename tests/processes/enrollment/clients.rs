@@ -14,7 +14,7 @@ use rustls::{
 
 use super::site::Site;
 use crate::support::process::{Node, wait};
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, default_timeouts};
 
 /// `mmapctl` with the files in `dir` as its only credentials.
 fn ctl(dir: &str, node: &str) -> String {
@@ -184,6 +184,7 @@ fn a_certificate_outlives_the_ca() {
 
 #[test]
 fn a_learner_issues_certificates_and_none_is_a_members() {
+    default_timeouts();
     let mut site = Site::new().bootstrap(1, "");
     site.ok(r#"printf '[cluster]\nlearner = true' >learner.toml"#);
     site.start(1, &format!("join {} --config ../learner.toml", site.join_token()));
@@ -247,6 +248,7 @@ fn the_rest_api_certifies_a_public_key_and_accepts_retries() {
 
 #[test]
 fn a_failed_command_leaves_neither_a_token_nor_files() {
+    default_timeouts();
     let mut site = Site::new();
     crate::upgrade::restore_version_6(&site.path("0"), &[]);
     site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);

@@ -8,6 +8,7 @@ use serde_json::Value as Json;
 
 use super::site::Site;
 use crate::support::process::wait;
+use crate::support::timing::default_timeouts;
 
 /// Files whose contents the node never uses.
 const UNUSED: [&str; 3] = ["db.mmapd.lock", "db.mmapd.reserve", "log/LOCK"];
@@ -145,6 +146,7 @@ fn outputs_are_private_and_may_be_links_or_pipes() {
 
 #[test]
 fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
+    default_timeouts();
     let mut site = Site::new();
     site.ok(r#"printf '[storage]\nquota = "3GiB"' >extra.toml"#);
     site = site.bootstrap(1, "--config ../extra.toml");

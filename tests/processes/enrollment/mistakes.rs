@@ -185,6 +185,6 @@ fn tokens_can_stay_out_of_the_output_and_the_arguments() {
     site.restart(0);
     assert_eq!(site.read("admin.token"), token);
     for machine in [0, 1] {
-        assert!(!site.output(machine).lines().any(mmapd::auth::is_secret));
+        assert!(!site.output(machine).lines().any(credentials::auth::is_secret));
     }
 }

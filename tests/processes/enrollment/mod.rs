@@ -19,6 +19,7 @@ use api::enrollment::JoinToken;
 use crate::net::Net;
 use crate::skip::require;
 use crate::support::process::wait;
+use crate::support::timing::no_pauses;
 use site::Site;
 
 #[test]
@@ -94,7 +95,7 @@ fn a_join_token_works_once_and_survives_mistakes() {
     site.start(2, &format!("join {token}"));
     site.wait_for_voters(&[1, 2, 3]);
     wait("the audit log", || site.read("0/audit.log").find("with join token"));
-    assert!(!site.read("0/audit.log").lines().any(mmapd::auth::is_secret));
+    assert!(!site.read("0/audit.log").lines().any(credentials::auth::is_secret));
 
     // A member moves to another address.
     site.nodes[2].kill();
@@ -119,6 +120,7 @@ fn a_join_token_works_once_and_survives_mistakes() {
 
 #[test]
 fn a_join_token_ends_with_the_access_of_its_creator() {
+    no_pauses();
     let mut site = Site::new();
     site.ok(r#"printf '[auth]\ntokens = "../tokens.toml"' >tokens.conf"#);
     site.ok(r#"printf '[[roles]]\nname = "all"\nrights = [{ verbs = [%s] }]\n' \
@@ -217,7 +219,7 @@ fn init_and_join_prepare_the_systemd_service() {
         let output = site.ok(&format!("sh {script} $M1 {command}"));
         assert!(output.ends_with("daemon-reload\nenable --now mmapd.service\nok"), "{output}");
         assert_eq!(output.contains("--systemd --advertise HOST"), command.starts_with("init"));
-        assert_eq!(output.lines().any(mmapd::auth::is_secret), command == "init", "{output}");
+        assert_eq!(output.lines().any(credentials::auth::is_secret), command == "init", "{output}");
     }
     assert_eq!(site.ok("stat -c %a:%u admin.token; cut -c-6 admin.token"), "600:0\nmmapd_");
 }

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use super::site::Site;
 use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
 use crate::support::process::{Cluster, Node, wait};
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, quick_elections};
 
 const RECOVER: &str = "mmapd recover --majority-is-lost --no-start";
 /// Lists the files of machine 2 with their checksums. Lock files name the last process.
@@ -223,6 +223,7 @@ fn a_survivor_with_another_history_than_the_archive_is_refused() {
 
 #[test]
 fn a_hand_configured_cluster_is_recovered_on_its_newest_survivor() {
+    quick_elections();
     let site = Site::new();
     let mut cluster = Cluster::start(4, "");
     let put = |node: &Node, key| {

@@ -121,7 +121,7 @@ impl Site {
     pub(super) fn fails(&self, line: &str, cause: &str) {
         let error = self.run(line).expect_err(line);
         assert!(error.contains(cause), "{line}: {error}");
-        assert!(!error.lines().any(mmapd::auth::is_secret), "{error}");
+        assert!(!error.lines().any(credentials::auth::is_secret), "{error}");
     }
 
     pub(super) fn json(&self, line: &str) -> Json {

@@ -18,6 +18,7 @@ use crate::clocks::library;
 use crate::faults::Undo;
 use crate::skip::require;
 use crate::support::process::{Cluster, free_port, metric, pause, wait, whole_machine};
+use crate::support::timing::no_pauses;
 use faults::Fault;
 use scene::Scene;
 
@@ -209,7 +210,8 @@ fn a_certificate_is_reported_until_it_is_renewed() {
     let certificate = node.dir.join("cert.pem");
     let issue = |days: u64| {
         let mut params = rcgen::CertificateParams::new(["127.0.0.1".into()]).unwrap();
-        let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(mmapd::node::wall_ms());
+        let now =
+            rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(replica::node::wall_ms());
         params.not_after = now + Duration::from_hours(24 * days + 1);
         fs::write(&certificate, params.self_signed(&key).unwrap().pem()).unwrap();
     };
@@ -236,7 +238,7 @@ fn a_ca_that_expires_before_the_certificate_is_reported() {
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "test CA");
     let lasting = ca.self_signed(&ca_key).unwrap().pem();
-    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(mmapd::node::wall_ms());
+    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(replica::node::wall_ms());
     ca.not_after = now + Duration::from_hours(24 * 3 + 1);
     let expiring = ca.self_signed(&ca_key).unwrap().pem();
     let key = rcgen::KeyPair::generate().unwrap();
@@ -256,6 +258,7 @@ fn a_ca_that_expires_before_the_certificate_is_reported() {
 
 #[test]
 fn an_explicit_timeout_waits_for_a_node_to_listen() {
+    no_pauses();
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];
     let endpoint = node.addr.to_string();

@@ -18,7 +18,7 @@ use super::{Accounts, QuietTeam, ask};
 use crate::connections::raise_own_limit;
 use crate::support::etcd::{Http2, message};
 use crate::support::process::{Cluster, Node, pause, wait, wait_at_most, whole_machine};
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, default_timeouts};
 
 const GRPC: [&str; 2] = ["content-type", "application/grpc"];
 /// Enough for the first message of a watch, and too little for its events.
@@ -308,6 +308,7 @@ fn assert_watch_works(node: &Node) {
 
 #[test]
 fn paused_watches_are_cut_off_before_they_block_their_callers_other_watches() {
+    default_timeouts();
     let accounts = Accounts::new();
     for reader in [PAUSED, Reader::Blocked] {
         let cluster = small_node(&accounts);
@@ -326,6 +327,7 @@ fn paused_watches_are_cut_off_before_they_block_their_callers_other_watches() {
 
 #[test]
 fn idle_connections_leave_memory_for_their_callers_watches_and_bodies() {
+    default_timeouts();
     let accounts = Accounts::new();
     let cluster = small_node(&accounts);
     let node = &cluster.nodes[0];
@@ -342,6 +344,7 @@ fn idle_connections_leave_memory_for_their_callers_watches_and_bodies() {
 
 #[test]
 fn a_team_at_its_share_does_not_block_others_on_a_proxys_connection() {
+    default_timeouts();
     let accounts = Accounts::new();
     let cluster = small_node(&accounts);
     let proxy = Http2::to(cluster.nodes[0].addr);

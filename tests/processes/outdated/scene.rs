@@ -1,6 +1,6 @@
 //! A leader, and a learner whose state a test can make outdated.
 
-use mmapd::auth::Hash;
+use credentials::auth::Hash;
 use serde_json::{Value, json};
 
 use crate::accounts::{ask, ok, set_file, set_secret};
