@@ -130,7 +130,7 @@ alarms! {
         remedy: Some(FREE_SPACE);
     FilesDisplaced: "files-displaced", "mmapdfilesdisplaced", CannotCommit,
         observed: "acknowledges no writes, because its data files were deleted, replaced or hidden \
-            by a mount",
+            by a mount, or another process took a deleted lock file",
         remedy: None;
     LogLost: "log-lost", "mmapddamagestays", CannotCommit,
         observed: "has lost log entries, or its disk was rolled back",

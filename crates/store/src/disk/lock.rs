@@ -40,30 +40,25 @@ impl LockFiles {
         Ok(lock)
     }
 
-    /// Locks deleted and replaced files again. Returns a file that another writer has taken.
+    /// Locks deleted files again. Returns a file that another writer has taken.
     pub(super) fn renew(&self, anchors: &Anchors) -> Option<PathBuf> {
-        let all = guard(&self.0);
-        let held: Vec<_> = all.iter().filter_map(Weak::upgrade).collect();
-        let is_lost = |lock: &LockFile| differs(&guard(&lock.file), anchors.stat(&lock.path));
-        let has_pid = |lock: &LockFile| anchors.stat(&lock.path).is_ok_and(|it| it.st_size > 0);
-        // A process that got every lock may have changed the data, even if it has exited since.
-        if held.iter().all(|lock| is_lost(lock) && has_pid(lock)) {
-            return held.first().map(|lock| lock.path.clone());
-        }
-        let mut taken = None;
-        for lock in held.iter().filter(|lock| is_lost(lock)) {
-            match open_locked(anchors, &lock.path) {
-                Ok(file) => {
-                    // The lock also holds on a disk that is too full for the PID.
-                    let _ = write_pid(&file);
-                    *guard(&lock.file) = file;
-                }
-                Err(StoreError::Locked { .. }) => taken = Some(lock.path.clone()),
-                // A reader or an I/O error endangers no data. The next call tries again.
-                Err(_) => {}
+        for lock in guard(&self.0).iter().filter_map(Weak::upgrade) {
+            let (mut held, found) = (guard(&lock.file), anchors.stat(&lock.path));
+            if !differs(&held, found) {
+                continue;
+            }
+            // Only a writer stores its PID. It may have changed the data, even if it has exited.
+            if found.is_ok_and(|it| it.st_size > 0) {
+                return Some(lock.path.clone());
+            }
+            // After a failure, the next call tries again.
+            if let Ok(file) = open_locked(anchors, &lock.path) {
+                // The lock also holds on a disk that is too full for the PID.
+                let _ = write_pid(&file);
+                *held = file;
             }
         }
-        taken
+        None
     }
 }
 

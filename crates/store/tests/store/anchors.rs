@@ -95,14 +95,12 @@ fn deleted_lock_file_is_locked_again_once_it_is_free() {
     let paths = ["db.lock", "log/LOCK"].map(|name| data.join(name));
     let locks = paths.each_ref().map(|path| disk.lock(path).unwrap());
     let (path, other) = (&paths[0], LinuxDisk::new(None));
-    for (rival, is_writer) in [(&other as &dyn Disk, true), (&ReadOnlyDisk, false)] {
-        fs::remove_file(path).unwrap();
-        let taken = rival.lock(path).unwrap();
-        assert_eq!(disk.displaced().as_ref(), is_writer.then_some(path));
-        drop(taken);
-        assert_eq!(disk.displaced(), None);
-        assert!(rival.lock(path).is_err());
-    }
+    fs::remove_file(path).unwrap();
+    let reader = ReadOnlyDisk.lock(path).unwrap();
+    assert_eq!(disk.displaced(), None);
+    drop(reader);
+    assert_eq!(disk.displaced(), None);
+    assert!(other.lock(path).is_err() && ReadOnlyDisk.lock(path).is_err());
     drop(locks);
     assert!(other.lock(path).is_ok(), "the guard releases the new lock");
     fs::remove_file(path).unwrap();
@@ -110,15 +108,16 @@ fn deleted_lock_file_is_locked_again_once_it_is_free() {
 }
 
 #[test]
-fn writer_that_took_all_lock_files_is_reported_even_after_its_exit() {
-    let (_root, data, disk) = anchored();
-    let paths = ["db.lock", "log/LOCK"].map(|name| data.join(name));
-    let _locks = paths.each_ref().map(|path| disk.lock(path).unwrap());
-    for path in &paths {
+fn writer_that_took_a_lock_file_is_reported_even_after_its_exit() {
+    for taken in 0..2 {
+        let (_root, data, disk) = anchored();
+        let paths = ["db.lock", "log/LOCK"].map(|name| data.join(name));
+        let _locks = paths.each_ref().map(|path| disk.lock(path).unwrap());
+        let path = &paths[taken];
         fs::remove_file(path).unwrap();
-        drop(LinuxDisk::new(None).lock(path).unwrap());
-    }
-    for _ in 0..2 {
-        assert_eq!(disk.displaced().as_ref(), paths.first());
+        let writer = LinuxDisk::new(None).lock(path).unwrap();
+        assert_eq!(disk.displaced().as_ref(), Some(path));
+        drop(writer);
+        assert_eq!(disk.displaced().as_ref(), Some(path));
     }
 }
