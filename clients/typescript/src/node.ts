@@ -74,7 +74,7 @@ export function connect(target: Target = {}): Client {
 }
 
 // No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
-const SELECTOR = /^(MMAPD|MMAPCTL)_(ENDPOINTS?|URLS?|ADDR|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)$/i;
+const SELECTOR = /^(MMAPD|MMAPCTL)_(ENDPOINTS?|UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)$/i;
 const warned = new Set<string>();
 
 /** Omits the values, which may contain a password. */

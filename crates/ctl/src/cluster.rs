@@ -150,11 +150,8 @@ pub(super) fn version(program: &Program) -> String {
 /// Prints the members with their faults. Only the health check knows those, because a leader does
 /// not learn its followers' alarms. It also finds a dead member before any timeout has expired.
 async fn list(common: &Common, mut all: Programs) -> Result<(), Failure> {
-    // JSON has no faults, and a leader notices a dead member within an election timeout.
-    let is_complete = common.output == Output::Json && all.leader == Some(all.told_by);
     let mut findings = Vec::new();
-    if !is_complete && let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await
-    {
+    if let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await {
         findings = health.findings;
     }
     for it in all.members.iter_mut().filter(|it| has(&findings, MEMBER_UNREACHABLE, it.member.id)) {

@@ -126,8 +126,10 @@ pub(super) fn no_key_or_folder(key: &[u8]) -> Failure {
     let failure = no_key(key);
     if key.ends_with(b"/") {
         failure.more("add --prefix for the keys in a folder")
-    } else if key.contains(&b'*') {
+    } else if show::prefix_of_pattern(key).is_some() {
         failure.more("* is not a wildcard; use --prefix with the text before it")
+    } else if key.contains(&b'*') {
+        failure.more("* is not a wildcard")
     } else {
         failure
     }

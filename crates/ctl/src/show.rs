@@ -54,13 +54,18 @@ pub fn warn_if_exposed(path: &std::path::Path) {
     }
 }
 
+/// The prefix that selects the same keys as a pattern such as `app/*`. For `app/*.tmp` it would
+/// select more, which must not be suggested for a deletion or a permission.
+pub(crate) fn prefix_of_pattern(pattern: &[u8]) -> Option<&[u8]> {
+    pattern.strip_suffix(b"*").filter(|start| !start.is_empty() && !start.contains(&b'*'))
+}
+
 /// Warns if a prefix or key looks like a pattern.
 pub(crate) fn warn_if_wildcard(scope: &[u8]) {
-    if let Some(at) = scope.iter().position(|byte| *byte == b'*') {
-        let advice = match text(&scope[..at]) {
-            start if start.is_empty() => String::new(),
-            start => format!("; the prefix \"{start}\" covers all keys that begin with it"),
-        };
+    if scope.contains(&b'*') {
+        let advice = prefix_of_pattern(scope).map_or_else(String::new, |start| {
+            format!("; the prefix \"{}\" covers all keys that begin with it", text(start))
+        });
         let scope = text(scope);
         aside(&format!(
             "warning: * in \"{scope}\" is an ordinary character, not a wildcard{advice}"

@@ -21,8 +21,10 @@ pub(super) fn warn_about_ignored() {
 fn intended(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_uppercase();
     match name.strip_prefix("MMAPD_").or_else(|| name.strip_prefix("MMAPCTL_"))? {
-        "ENDPOINT" | "ENDPOINTS" | "URL" | "URLS" | "ADDR" | "ADDRESS" | "HTTP_ADDR" | "HOST"
-        | "HOSTS" | "SERVER" | "SERVERS" | "CLUSTER" => Some(ENDPOINTS),
+        "ENDPOINT" | "ENDPOINTS" | "URL" | "URLS" | "URI" | "URIS" | "ADDR" | "ADDRS"
+        | "ADDRESS" | "HTTP_ADDR" | "HOST" | "HOSTS" | "SERVER" | "SERVERS" | "CLUSTER" => {
+            Some(ENDPOINTS)
+        }
         "CONTEXT" => Some(CONTEXT),
         _ => None,
     }

@@ -8,6 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
+use crate::support::timing::no_pauses;
 
 /// The output with this variable set.
 fn with(ctl: &Ctl, (name, value): (&str, &str), args: &[&str]) -> Output {
@@ -188,6 +189,7 @@ fn members_have_urls_as_the_settings_take_them() {
 
 #[test]
 fn http_and_https_are_told_apart() {
+    no_pauses();
     let (authority, certificate, key) = certificates();
     let mut cluster = Cluster::new(1, "[tls]\ncert = \"cert.pem\"\nkey = \"key.pem\"\n");
     let node = &mut cluster.nodes[0];

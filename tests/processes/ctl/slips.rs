@@ -76,6 +76,8 @@ fn habits_from_other_stores_get_a_hint() {
         ("watch app/* -n 0", SUCCESS, wildcard),
         ("cp app/* b/ --prefix", NOT_FOUND, wildcard),
         ("del app/*", NOT_FOUND, "use --prefix"),
+        ("del app/*.tmp", NOT_FOUND, "not a wildcard\n"),
+        ("del --prefix app/*/tmp*", SUCCESS, "not a wildcard\n"),
         ("backup list", SUCCESS, "`mmapctl backups`"),
         ("backup now", SUCCESS, "`mmapctl backups now`"),
     ] {

@@ -15,7 +15,7 @@ from ._errors import ConfigError, log
 
 # No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
 _SELECTOR = re.compile(
-    r"(MMAPD|MMAPCTL)_(ENDPOINTS?|URLS?|ADDR|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)", re.IGNORECASE
+    r"(MMAPD|MMAPCTL)_(ENDPOINTS?|UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)", re.IGNORECASE
 )
 _warned: dict[str, object] = {}
 
