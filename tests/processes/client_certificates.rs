@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::process::{Node, free_port, wait};
+use crate::support::timing::no_pauses;
 
 const CERTIFICATES: &str = r#"
 key="-nodes -newkey ec -pkeyopt ec_paramgen_curve"
@@ -39,6 +40,7 @@ pub(crate) fn check(dir: &Path, line: &str, succeeds: bool, expected: &str) {
 
 #[test]
 fn a_single_node_with_a_server_only_certificate_can_require_client_certificates() {
+    no_pauses();
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
     let dir = dir.path();
     check(dir, CERTIFICATES, true, "");

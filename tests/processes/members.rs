@@ -454,6 +454,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, limit: usize, cuts: &AtomicUsize
 /// The connection that brings a snapshot breaks again and again; what came is not sent twice.
 #[test]
 fn a_snapshot_goes_on_where_its_connection_broke() {
+    no_pauses();
     let dir = tempfile::tempdir().expect("a directory");
     let mut first = bare(1, dir.path(), &[]);
     fs::write(

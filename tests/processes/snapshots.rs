@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::database_disk::Mounted;
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, stays, wait};
-use crate::support::timing::quick_elections;
+use crate::support::timing::{no_pauses, quick_elections};
 
 /// Files so small that the log is soon compacted away.
 const TINY_LOG: &str = r#"
@@ -121,6 +121,7 @@ const STALL: Duration = Duration::from_secs(12);
 
 #[test]
 fn a_snapshot_goes_on_after_the_disk_of_its_receiver_has_stalled() {
+    no_pauses();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = dir.path().join("disk");
     let Some(stalling) = Stalling::new(&disk, 1 << 30) else { return };

@@ -9,6 +9,7 @@ use serde_json::Value as Json;
 
 use crate::net::Net;
 use crate::support::process::{Node, free_port, wait};
+use crate::support::timing::no_pauses;
 
 pub(super) struct Site {
     /// Machine `n` has the directory `n`, and its node's files are in `n/data`.
@@ -20,6 +21,8 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new() -> Self {
+        // By default, `mmapctl` and `join` give up if a TLS handshake takes 2 s.
+        no_pauses();
         let places = (0..6).map(|_| (None, ([127, 0, 0, 1], free_port()).into())).collect();
         Self { nodes: Vec::new(), places, home: tempfile::tempdir().expect("a directory") }
     }
