@@ -80,8 +80,7 @@ fn ask(node: &Node, method: &str, path: &str, body: &str) -> Reply {
 }
 
 fn connect(node: &Node) -> Http2 {
-    let grpc = Http2::with_window(node.addr, 1 << 20).unwrap();
-    grpc
+    Http2::with_window(node.addr, 1 << 20).unwrap()
 }
 
 fn whole_app() -> RangeRequest {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::support::process::{Client, Cluster, connect, wait, whole_machine};
 use crate::support::timing::DEADLINE;
 
-/// How long anybody who behaves waits, whatever others do.
+/// The longest wait of a well-behaved client.
 const SOON: Duration = Duration::from_secs(2);
 
 /// As many descriptors as are allowed, for this process and those it starts.
@@ -39,8 +39,8 @@ enum Slow {
     Idle,
 }
 
-/// How long the server bore this client.
-fn bore(addr: SocketAddr, slow: Slow, go: &AtomicBool) -> Duration {
+/// How long the server keeps this client's connection open.
+fn time_until_closed(addr: SocketAddr, slow: Slow) -> Duration {
     let mut stream = connect(addr);
     stream.set_read_timeout(Some(Duration::from_millis(100))).expect("not zero");
     let start = Instant::now();
@@ -53,7 +53,7 @@ fn bore(addr: SocketAddr, slow: Slow, go: &AtomicBool) -> Duration {
     };
     let _ = stream.write_all(first.as_bytes());
     let mut scrap = [0; 4096];
-    while start.elapsed() < DEADLINE && go.load(Ordering::Relaxed) {
+    while start.elapsed() < DEADLINE {
         match stream.read(&mut scrap) {
             Ok(0) => return start.elapsed(),
             Ok(_) => {}
@@ -74,16 +74,15 @@ fn measured_five_hundred_slow_clients_lose_their_connections_and_nobody_else_not
     let tuning = "[http]\nheader_timeout = \"1s\"\nbody_timeout = \"1s\"\nidle_timeout = \"1s\"\n";
     let cluster = Cluster::start(1, tuning);
     let addr = cluster.nodes[0].addr;
-    let (go, left) = (AtomicBool::new(true), AtomicU64::new(500));
+    let left = &AtomicU64::new(500);
     std::thread::scope(|scope| {
         let slow: Vec<_> = [Slow::Silent, Slow::Head, Slow::Body, Slow::Idle]
             .into_iter()
             .cycle()
             .take(500)
             .map(|kind| {
-                let (go, left) = (&go, &left);
                 scope.spawn(move || {
-                    let took = bore(addr, kind, go);
+                    let took = time_until_closed(addr, kind);
                     left.fetch_sub(1, Ordering::Relaxed);
                     took
                 })

@@ -19,6 +19,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// A setting's name, its value in seconds, and its field.
 type Timeout = (&'static str, u64, fn(&mut Config) -> &mut Duration);
 
+/// The election timeout comes first.
 const LONG_TIMEOUTS: [Timeout; 7] = [
     ("raft.election_timeout", 10, |it| &mut it.raft.election_timeout),
     ("limits.request_timeout", 30, |it| &mut it.limits.request_timeout),
@@ -47,7 +48,8 @@ pub(crate) fn no_pauses() {
 }
 
 /// For a test that waits for the election timeout, for example because it freezes the leader or
-/// takes away its quorum. A killed leader is replaced without that timeout.
+/// takes away its quorum. Leases also begin to expire only that long after an election. A killed
+/// leader is replaced without that timeout.
 pub(crate) fn quick_elections() {
     TIMING.set(TIMING.get().max(Timing::QuickElections));
 }

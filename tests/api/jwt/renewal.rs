@@ -1,4 +1,5 @@
 //! What continues when a client replaces its token.
+#![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::time::Duration;
 

@@ -101,7 +101,7 @@ fn no_seed_breaks_a_promise_of_the_archive() {
 }
 
 /// The first seed mounts an encrypted archive late. In the others, a new leader finds the gap of a
-/// dropped log. Changes of the simulator can shift seeds, so both cases also have unit tests.
+/// dropped log. If a change of the simulator shifts these seeds, find others with the same situation.
 #[test]
 fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
     for (seed, situation) in [
