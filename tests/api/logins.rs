@@ -39,7 +39,7 @@ fn with_users(size: u64, settings: &str) -> Cluster {
 
 /// Sends a login without waiting for the response.
 fn begin(client: Client, target: &str, name: &str, password: &str) -> Client {
-    // A login without a timeout may wait for `limits.max_timeout`, which is a minute.
+    // A login without a timeout may wait for `limits.max_timeout`, by default a minute.
     let mut client = client.with_timeout(2 * DEADLINE);
     let body = json!({"name": name, "password": password}).to_string();
     client.send("POST", target, &[], body.as_bytes()).expect("a connection");
@@ -63,7 +63,7 @@ fn assert_overtaken(earlier: &[Client]) {
 #[test]
 fn a_burst_through_all_nodes_outlasts_the_request_timeout_and_succeeds() {
     no_pauses();
-    let cluster = with_users(3, "[limits]\nrequest_timeout = \"2s\"\n");
+    let cluster = with_users(3, "[limits]\nrequest_timeout = '2s'\nmax_timeout = '10m'");
     let mut logins = Vec::new();
     for (node, count) in cluster.nodes.iter().zip([70, 5, 5]) {
         for target in [REST, GATEWAY].into_iter().cycle().take(count) {

@@ -2,7 +2,7 @@
 
 use crate::support::client::uninterrupted;
 use crate::support::process;
-use crate::support::timing::{DEADLINE, no_pauses};
+use crate::support::timing::{DEADLINE, default_timeouts, no_pauses};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -281,6 +281,7 @@ fn only_certificates_with_the_names_of_nodes_are_nodes() {
 
 #[test]
 fn stalled_tls_handshake_times_out() {
+    default_timeouts();
     let (_, cluster, runtime, client) = serving();
     // Nothing, and the beginning of a handshake that says it is longer.
     for begun in [b"".as_slice(), b"\x16\x03\x01\x02\x00\x01"] {
@@ -362,6 +363,7 @@ fn edit(node: &Node, from: &str, to: &str) {
 
 #[test]
 fn one_port_speaks_http_and_https_while_a_cluster_moves() {
+    default_timeouts();
     let authority = Authority::new("ours");
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];

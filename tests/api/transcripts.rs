@@ -13,8 +13,8 @@ mod over_time;
 mod transcript;
 
 use crate::support::http;
-use crate::support::process::poll_steadily;
-use crate::support::timing::{if_within, repeat_if_too_slow};
+use crate::support::process::pause;
+use crate::support::timing::{DEADLINE, if_within, repeat_if_too_slow};
 use std::path::{Path, PathBuf};
 
 use follower::Follower;
@@ -573,13 +573,18 @@ fn waiting_keeps_the_lease_of_the_place_alive() {
             waiting
         })?;
         // While these writes are quick, so are the node's renewals.
-        let write = || assert!(put(&mut server.connect(), "probe", b"") < 300);
+        let has_expired = || {
+            pause();
+            assert!(put(&mut server.connect(), "probe", b"") < 300);
+            server.ask("GET", "/v1/leases/77000").status == 404
+        };
         for _ in 0..2 {
             let ttl_ms = ttl.as_secs() * 1000;
             if_within(ttl / 3, || server.propose(state::Command::Grant { id: 77_000, ttl_ms }))?;
-            poll_steadily(ttl, ttl / 3, write)?;
-            let has_expired = || server.ask("GET", "/v1/leases/77000").status == 404;
-            if_within(ttl / 3, || wait("the other lease expires", has_expired))?;
+            let granted = std::time::Instant::now();
+            while !if_within(ttl / 3, has_expired)? {
+                assert!(granted.elapsed() < ttl + DEADLINE, "the other lease does not expire");
+            }
         }
         if_within(ttl / 3, || {
             assert_eq!(queue(&server), ["w"]);

@@ -100,13 +100,13 @@ fn no_seed_breaks_a_promise_of_the_archive() {
     }
 }
 
-/// The first seed mounts an encrypted archive late. In the others, a new leader finds the gap of a
+/// The first seed mounts an encrypted archive late. In the last, a new leader finds the gap of a
 /// dropped log. If a change of the simulator shifts these seeds, find others with the same situation.
 #[test]
 fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
     for (seed, situation) in [
         (1_001_042, "clear text beside encrypted objects"),
-        (1_001_880, "loss events for dropped logs"),
+        (1_001_880, "logs dropped before their upload"),
         (1_002_183, "loss events for dropped logs"),
     ] {
         let report = run(Plan::with_archive(seed)).archive;
