@@ -81,11 +81,10 @@ pub(crate) fn with_gated_follower() -> (Cluster, Proxy) {
         .unwrap();
         set_secret(node);
     }
-    cluster.nodes[2].env.extend([
-        ("MMAPD_NODE__ADVERTISE".into(), gate.url().into()),
-        ("MMAPD_RAFT__ELECTION_TIMEOUT".into(), "10s".into()),
-    ]);
+    cluster.nodes[2].env.push(("MMAPD_NODE__ADVERTISE".into(), gate.url().into()));
     cluster.start_all();
+    ok(&cluster.nodes[0], "", "POST /v1/cluster/leader", json!({"to": 1}));
+    wait("node 3 follows node 1", || cluster.nodes[2].number("leader").filter(|id| *id == 1));
     wait_for_newest_rules(cluster.nodes[0].addr, "");
     (cluster, gate)
 }

@@ -207,6 +207,7 @@ fn more(load: &Load, count: u64) {
 
 #[test]
 fn a_wiped_machine_counts_for_nothing_until_it_is_let_in_again() {
+    quick_elections();
     let mut cluster = Cluster::start(3, "");
     put_many(&mut cluster.nodes[0].client(), "k", 20);
     cluster.settle();

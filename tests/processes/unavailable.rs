@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use crate::support::etcd::{Exchange, Http2, gateway, message};
 use crate::support::process::{Cluster, Node, Reply, wait};
-use crate::support::timing::quick_elections;
+use crate::support::timing::{default_timeouts, quick_elections};
 
 fn post(node: &Node, path: &str, body: &Json) -> Reply {
     node.client().ask("POST", path, &[], body.to_string().as_bytes()).expect("a response")
@@ -85,6 +85,7 @@ fn finish_snapshot(mut file: Vec<u8>, stream: &mut Exchange<'_>) -> u64 {
 
 #[test]
 fn the_data_of_one_member_is_available_without_a_quorum() {
+    default_timeouts();
     let mut cluster = Cluster::start(3, "");
     let revision = cluster.nodes[0].client().put("color", "blue").expect("a response").revision();
     cluster.settle();
