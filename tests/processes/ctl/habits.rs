@@ -140,6 +140,8 @@ fn measured_dead_member_is_seen_from_any_node() {
     }
     let ctl = Ctl { endpoints: vec![urls[last].clone()] };
     assert_eq!(ctl.says(&["cluster"]).matches("silent").count(), 1);
+    // Unlike `cluster`, the other commands report a member only after a node's timeout.
+    wait("the leader misses it", || on_terminal(&ctl, "cluster upgrade").find("unreachable"));
     let status = ctl.says(&["status"]);
     let row = |url: &str| status.lines().find(|line| line.starts_with(url)).expect("a row each");
     assert!(row(&urls[leader]).contains(" leader "), "{status}");
@@ -156,6 +158,9 @@ fn measured_dead_member_is_seen_from_any_node() {
     both.sort_unstable();
     let want = (both, Some(cluster.nodes[last].id));
     wait("both are seen", || (silent(last) == want).then_some(()));
+    wait("the survivor misses both", || {
+        cluster.nodes[last].client().read("a?timeout=10ms").ok()?.text().find("no quorum")
+    });
     // Only a change of the backups waits 45 s longer, for the test of their destination.
     let start = Instant::now();
     let (code, error) = ctl.fails(&["--timeout=1s", "settings", "set", "storage.quota=5GiB"]);
