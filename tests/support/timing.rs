@@ -19,9 +19,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// A setting's name, its value in seconds, and its field.
 type Timeout = (&'static str, u64, fn(&mut Config) -> &mut Duration);
 
-/// The election timeout comes first.
+const ELECTION_TIMEOUT: &str = "raft.election_timeout";
 const LONG_TIMEOUTS: [Timeout; 7] = [
-    ("raft.election_timeout", 10, |it| &mut it.raft.election_timeout),
+    (ELECTION_TIMEOUT, 10, |it| &mut it.raft.election_timeout),
     ("limits.request_timeout", 30, |it| &mut it.limits.request_timeout),
     ("http.header_timeout", 300, |it| &mut it.http.header_timeout),
     ("http.body_timeout", 300, |it| &mut it.http.body_timeout),
@@ -70,12 +70,12 @@ impl Timing {
         self.max(Self::QuickElections)
     }
 
-    fn timeouts(self) -> &'static [Timeout] {
-        match self {
-            Self::Long | Self::NoPauses => &LONG_TIMEOUTS,
-            Self::QuickElections => &LONG_TIMEOUTS[1..],
-            Self::Defaults => &[],
-        }
+    fn timeouts(self) -> impl Iterator<Item = &'static Timeout> {
+        LONG_TIMEOUTS.iter().filter(move |(name, ..)| match self {
+            Self::Long | Self::NoPauses => true,
+            Self::QuickElections => *name != ELECTION_TIMEOUT,
+            Self::Defaults => false,
+        })
     }
 
     /// Lengthens the timeouts that the test has not changed.

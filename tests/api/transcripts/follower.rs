@@ -14,10 +14,13 @@ use replica::node::bootstrap::Joined;
 use store::disk::LinuxDisk;
 
 use crate::support::process::{Cluster, Node, wait};
-use crate::support::timing::{DEADLINE, no_pauses, repeat_if_too_slow};
+use crate::support::timing::{no_pauses, repeat_if_too_slow};
 
 const FOLLOWER: usize = 0;
 const LEADER: usize = 1;
+/// Delays the followers' first campaign. They also resend a lost read request at this interval, so
+/// it must stay well below the request timeout.
+const FOLLOWER_HEARTBEAT: Duration = Duration::from_secs(3);
 /// The scripts call every node `x`.
 const COMMON: &str = "http.hosts = 'x'\nraft.election_timeout = '5m'";
 
@@ -38,7 +41,7 @@ impl Follower {
             let mut cluster = Cluster::new(3, &shared);
             settle_lives(&cluster);
             for (at, node) in cluster.nodes.iter().enumerate() {
-                let ms = if at == LEADER { heartbeat } else { DEADLINE }.as_millis();
+                let ms = if at == LEADER { heartbeat } else { FOLLOWER_HEARTBEAT }.as_millis();
                 let own = if at == FOLLOWER { own.join("\n") } else { String::new() };
                 let path = node.dir.join("node.toml");
                 let tables = fs::read_to_string(&path).expect("a file");
