@@ -46,6 +46,10 @@ class Proxy(socketserver.ThreadingTCPServer):
         # Data that contains these bytes is discarded, and is listed in `swallowed`.
         self.swallow: bytes | None = None
         self.swallowed: list[bytes] = []
+        # So many of the next requests reach the node, but their connection is closed instead of a response.
+        self.drops = 0
+        self.crowded = False
+        self.requests: list[bytes] = []
         self.accepted = 0
         self.open: set[socket.socket] = set()
         threading.Thread(target=self.serve_forever, args=(0.01,)).start()
@@ -74,6 +78,14 @@ class Proxy(socketserver.ThreadingTCPServer):
             for end in (client, node):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := (source := select.select([client, node], [], [])[0][0]).recv(1 << 16):
+                if source is client and b" HTTP/1.1\r\n" in data:
+                    self.requests.append(data.split()[1])
+                if source is node and data.startswith(b"HTTP/1.1 "):
+                    if self.drops:
+                        self.drops -= 1
+                        return
+                    if self.crowded:
+                        data = data.replace(b"\r\n", b"\r\nmmapd-crowded: true\r\n", 1)
                 if source is client and self.errors:
                     client.sendall(
                         b"HTTP/1.1 %d X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % self.errors.pop()

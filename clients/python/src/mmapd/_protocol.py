@@ -42,6 +42,8 @@ class Request:
     body: bytes | None = None
     timeout: float | None = None
     """Limits an attempt, for a response that is useless if late."""
+    backs_off: bool = False
+    """Whether `timeout` grows after timeouts at the endpoint, up to the client's."""
     deadline: float | None = None
     """Replaces the client's deadline."""
     wait: float = 0

@@ -91,10 +91,10 @@ class Cache(Resource, Mirror):
         if self._task:
             self._task.cancel()
             await self._task.join()
+        await self._feed.join()
 
     def _replace_feed(self, origin: str | None, current_at: float) -> None:
-        feed = Feed(self._scope, {"prefix": self._scope.full(self._prefix)}, self._revision, origin)
-        feed.current_at = current_at
+        feed = Feed(self._scope, {"prefix": self._scope.full(self._prefix)}, self._revision, origin, current_at)
         self._feed.stop()
         self._feed = feed
 

@@ -1,11 +1,13 @@
 """Watches that continue on another node, without gaps or duplicates.
 
 A node that is cut off from the quorum still sends progress messages. A watch therefore probes its node with a
-linearizable read now and then. The probes also bound the age of a cache.
+linearizable read at random intervals. The probes also bound the age of a cache. They have their own timer, because a
+write reaches all watches at once and would align them.
 """
 
 import json
 import math
+import random
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator
@@ -21,7 +23,7 @@ from .._credentials import Grace
 from .._errors import Closed, Compacted, ConfigError, Error, Unauthenticated, Unavailable, log
 from .._protocol import EventParser, Query, Request, backoff
 from .._values import Change, Event
-from .runtime import Home, Resumable, here, sleep
+from .runtime import Home, Resumable, Task, here, sleep
 from .scope import Resource, Scope
 from .transport import Reply
 
@@ -35,33 +37,54 @@ class _Stream:
         self.chunks: AsyncIterator[bytes] = reply.response.aiter_bytes()
         self.parser = EventParser()
         self.messages: deque[tuple[bytes, bytes]] = deque()
-        self.probed = now()
+        self.has_delivered = False
+        # Why a probe has interrupted the stream.
+        self.failure: Exception | None = None
 
 
 class Feed:
     """The messages after a revision of the cluster `origin`, for one reader in one process and event loop."""
 
-    def __init__(self, scope: Scope, query: Query, after: int | None, origin: str | None) -> None:
+    def __init__(
+        self, scope: Scope, query: Query, after: int | None, origin: str | None, current_at: float = -math.inf
+    ) -> None:
         self.origin = origin
         self.error: Error | None = None
-        # Every write that was acknowledged before this time has been returned.
-        self.current_at = -math.inf
+        self._current_at = current_at
         self._transport = scope.transport
         self._prefix = scope.prefix
         self._query = query
         self._position = after
+        # The position up to which the reader has processed the events.
+        self._consumed = -1
+        self._prober: Task | None = None
         self._node = scope.transport.node
         self._stream: _Stream | None = None
         self._stopped = False
         self._failures = 0
-        # The revision and the time of the probes that the feed has not reached.
+        # The revision and the time of the probes that the feed had not reached. Only the prober changes it.
         self._pending: deque[tuple[int, float]] = deque(maxlen=64)
+
+    @property
+    def current_at(self) -> float:
+        """The reader has processed every write that was acknowledged before this time."""
+        reached = [asked for revision, asked in self._pending.copy() if revision <= self._consumed]
+        return max([*reached, self._current_at])
 
     def stop(self) -> None:
         """Makes `read` raise Closed. Any thread may call it."""
         self._stopped = True
         if stream := self._stream:
             stream.reply.connection.interrupt()
+        if self._prober:
+            self._prober.cancel()
+
+    async def join(self) -> None:
+        """Waits for the prober of a stopped feed."""
+        if self._prober:
+            # The reader may have started it during `stop`.
+            self._prober.cancel()
+            await self._prober.join()
 
     async def disconnect(self) -> None:
         stream, self._stream = self._stream, None
@@ -97,7 +120,8 @@ class Feed:
                     error.may_have_applied = False
                     raise
                 self._failures += 1
-                await sleep(max(backoff(self._failures), error.retry_after if isinstance(error, Unavailable) else 0))
+                pause = backoff(self._failures) + self._transport.retry_pause(end or math.inf)
+                await sleep(max(pause, error.retry_after if isinstance(error, Unavailable) else 0))
         await self.disconnect()
         raise Closed("the watch is closed")
 
@@ -121,15 +145,23 @@ class Feed:
         url = self._transport.url(self._node)
         if stream.reply.cluster in self._transport.clusters.superseded:
             raise Unavailable(f"a restored cluster has superseded the one at {url}")
+        if stream.failure:
+            await self.disconnect()
+            raise stream.failure
         if not stream.messages:
-            await self._confirm(stream)
+            if stream.has_delivered and self._position is not None:
+                self._consumed = self._position
+                self._prober = self._prober or Task(self._keep_probing, "mmapd probe")
             try:
                 chunk = await anext(stream.chunks, None)
             except (httpx.RequestError, OSError) as error:
+                if stream.failure:
+                    return None
                 raise Unavailable(f"{url}: {error!r}") from error
-            if chunk is None:
+            if chunk is not None:
+                stream.messages.extend(stream.parser.feed(chunk))
+            elif not stream.failure:
                 raise Unavailable(f"{url} ended the stream")
-            stream.messages.extend(stream.parser.feed(chunk))
             return None
         kind, data = stream.messages.popleft()
         # Other messages end the stream. The next request then fails with the details, or succeeds.
@@ -143,35 +175,43 @@ class Feed:
         if event.revision != self._position:
             self._failures = 0
         self._position = event.revision
+        stream.has_delivered = True
         self.error = None
         return event
 
-    async def _confirm(self, stream: _Stream) -> None:
-        """Probes the node if that is due, and advances `current_at`."""
-        if self._position is None:
+    async def _keep_probing(self) -> None:
+        while not self._stopped:
+            await sleep(random.uniform(1, 2) * self._transport.idle_timeout / _PROBES)
+            if (stream := self._stream) and not stream.failure:
+                try:
+                    await self._probe(stream.reply.node)
+                except Exception as error:  # noqa: BLE001 - the reader raises it
+                    stream.failure = error
+                    stream.reply.connection.interrupt()
+
+    async def _probe(self, node: int) -> None:
+        asked = now()
+        # The stream may overtake the probe's response.
+        position = self._position or 0
+        # An empty transaction needs no permission.
+        probe = Request("POST", "/v1/txn", body=b"{}", origin=self.origin)
+        try:
+            reply = await self._transport.attempt(probe, node)
+        except Error as error:
+            if error.code == OTHER_CLUSTER:
+                raise Unavailable(str(error)) from error
+            # Another node would apply the same rate limit.
+            if isinstance(error, Unavailable) and error.status != 429:
+                raise
             return
-        if now() - stream.probed >= self._transport.idle_timeout / _PROBES:
-            asked = now()
-            # An empty transaction needs no permission.
-            probe = Request("POST", "/v1/txn", body=b"{}", origin=self.origin)
-            try:
-                reply = await self._transport.attempt(probe, self._node)
-            except Error as error:
-                if error.code == OTHER_CLUSTER:
-                    raise Unavailable(str(error)) from error
-                # Another node would apply the same rate limit.
-                if isinstance(error, Unavailable) and error.status != 429:
-                    raise
-            else:
-                revision = reply.json()["revision"]
-                if revision < self._position:
-                    await self.disconnect()
-                    raise Compacted(f"the cluster is at revision {revision}, before the watch's {self._position}")
-                self._failures = 0
-                self._pending.append((revision, asked))
-            stream.probed = now()
-        while self._pending and self._pending[0][0] <= self._position:
-            self.current_at = self._pending.popleft()[1]
+        revision = reply.json()["revision"]
+        if revision < position:
+            raise Compacted(f"the cluster is at revision {revision}, before the watch's {position}")
+        self._failures = 0
+        while self._pending and self._pending[0][0] <= self._consumed:
+            self._current_at = self._pending[0][1]
+            self._pending.popleft()
+        self._pending.append((revision, asked))
 
 
 def _drop(home: Home, feed: Feed, reader: Resumable[Event]) -> None:
@@ -239,5 +279,6 @@ class Watch(Resource):
             self._drop.detach()
             self._feed.stop()
             await self._reader.stop()
+            await self._feed.join()
         else:
             self._drop()

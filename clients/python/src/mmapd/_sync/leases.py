@@ -56,6 +56,7 @@ class _Renewed(Resource):
             asked = now()
             body = to_json({"ttl": duration(self._ttl)})
             request = Request("POST", "/v1/leases", body=body, timeout=self._share_of(self._ttl), deadline=deadline)
+            request.backs_off = True
             self._origin = None
             lease: _schema.LeaseMade = (self._send(request.as_write())).json()
             self._id = lease["id"]
@@ -70,15 +71,23 @@ class _Renewed(Resource):
         """Renews the lease, and returns until when it is valid. No attempt lasts beyond `until`."""
         end = now() + (self._transport.deadline if deadline is None else deadline)
         path = f"/v1/leases/{self._id}/keepalive"
-        request = Request("POST", path, headers=self._checks, timeout=self._share_of(left), deadline=0, end=until)
+        share = self._share_of(left)
+        request = Request("POST", path, headers=self._checks, deadline=0, end=until)
+        pause = 0.0
         while True:
             asked = now()
+            # While the lease is valid, an attempt and the pause before it fit into the endpoint's share.
+            request.backs_off = asked >= self._valid_until
+            request.timeout = share if request.backs_off else max(share - pause, share / 2)
             try:
                 reply = self._send(request)
             except (Unavailable, ConfigError, Unauthenticated) as error:
                 # Credentials from a file or a callback may be replaced in time.
                 is_final = isinstance(error, Unauthenticated) and isinstance(self._transport.token, str)
-                pause = max(error.retry_after if isinstance(error, Unavailable) else 0, min(self._ttl / 50, _STEP))
+                pause = min(self._ttl / 50, _STEP) + self._transport.retry_pause(end)
+                if now() < self._valid_until:
+                    pause = min(pause, share / 2)
+                pause = max(pause, error.retry_after if isinstance(error, Unavailable) else 0)
                 if is_final or now() + pause >= end:
                     raise
                 sleep(pause)

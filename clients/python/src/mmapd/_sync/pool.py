@@ -13,17 +13,23 @@ from contextlib import suppress
 
 import httpx
 
+from .._clock import now
 from .._errors import Unavailable
 from .runtime import Cleanup, Slots, here, uninterrupted
 
 # Idle connections beyond `max_connections`, for the requests that bypass the queue.
 _SPARE = 8
+# Outlasts the intervals of renewals and probes, but not the 60 s after which many proxies close an idle connection.
+_KEEP_IDLE = 45.0
+_LIMITS = httpx.Limits(max_connections=1, keepalive_expiry=_KEEP_IDLE)
 
 
 class Connection:
-    def __init__(self, tls: ssl.SSLContext) -> None:
+    def __init__(self, url: str, tls: ssl.SSLContext) -> None:
+        self.url = url
         self.tls = tls
-        self.http = httpx.HTTPTransport(verify=tls, trust_env=False, limits=httpx.Limits(max_connections=1))
+        self.http = httpx.HTTPTransport(verify=tls, trust_env=False, limits=_LIMITS)
+        self.is_reused = False
         # The endpoint and the cluster, while the connection carries a watch.
         self.stream: tuple[str, str | None] | None = None
         self._home = here()
@@ -61,7 +67,8 @@ class Pool:
         # A load balancer's cookies. The jar has a lock, so a forked child needs its own.
         self._cookies: httpx.Cookies | None = None
         self.cleanup = Cleanup(self._close)
-        self._idle: list[Connection] = []
+        # When each connection became idle, oldest first. The thread that removes an entry owns the connection.
+        self._idle: dict[Connection, float] = {}
         self._max_idle = size + _SPARE
 
     def send(self, connection: Connection, request: httpx.Request) -> httpx.Response:
@@ -75,19 +82,33 @@ class Pool:
             self._cookies.extract_cookies(response)
         return response
 
-    def take(self, tls: ssl.SSLContext) -> Connection:
-        with suppress(IndexError):
-            while (connection := self._idle.pop()).tls is not tls:
-                self.discard(connection)
-            return connection
-        connection = Connection(tls)
+    def take(self, url: str, tls: ssl.SSLContext, *, reuse: bool) -> Connection:
+        """Prefers the most recently used connection, so that the surplus of a burst expires."""
+        idle = self._idle.copy()
+        expired = now() - _KEEP_IDLE
+        for connection, since in idle.items():
+            if since <= expired or connection.tls is not tls:
+                self._evict(connection)
+        for connection in reversed(idle):
+            if reuse and connection.url == url and self._idle.pop(connection, None) is not None:
+                connection.is_reused = True
+                return connection
+        connection = Connection(url, tls)
         self.connections.add(connection)
         return connection
 
     def put_back(self, connection: Connection) -> None:
-        if len(self._idle) < self._max_idle:
-            self._idle.append(connection)
-        else:
+        self._idle[connection] = now()
+        if len(self._idle) > self._max_idle:
+            self._evict(next(iter(self._idle.copy()), connection))
+
+    def close_idle(self, url: str) -> None:
+        for connection in self._idle.copy():
+            if connection.url == url:
+                self._evict(connection)
+
+    def _evict(self, connection: Connection) -> None:
+        if self._idle.pop(connection, None) is not None:
             self.discard(connection)
 
     def discard(self, connection: Connection) -> None:

@@ -4,7 +4,7 @@
 import math
 import ssl
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import httpx
@@ -24,6 +24,7 @@ from .._errors import (
     log,
     recast,
 )
+from .._load import Placement, Timeouts
 from .._protocol import Request, backoff, response_error, transport_error
 from .._values import JSON, duration
 from .pool import Connection, Pool
@@ -31,7 +32,12 @@ from .runtime import Home, check_cancelled, here, resolved, sleep
 
 # The client waits this much longer than the server, so that the server can report the outcome.
 _GRACE = 1.0
+_CONNECT_TIMEOUT = 2.0
 _HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate"}
+
+
+class _StaleConnection(Exception):
+    """A reused connection was closed before the response began."""
 
 
 @dataclass
@@ -73,11 +79,13 @@ class Transport:
         # The current node is this number modulo the number of URLs.
         self.node = 0
         self.clusters = Clusters()
+        self.timeouts = Timeouts()
         # The cluster of each open lease.
         self.lease_origins: dict[int, str | None] = {}
         # Called at the first request in a process or event loop.
         self.on_new_home: Callable[[], None] = lambda: None
         self._tls = tls
+        self._placement = Placement(len(urls))
         self._max_connections = max_connections
         # Inherited pools stay here, because their finalizers must not run in a child.
         self._pools: dict[Home, Pool] = {}
@@ -91,6 +99,10 @@ class Transport:
 
     def url(self, node: int) -> str:
         return self.urls[node % len(self.urls)]
+
+    def retry_pause(self, end: float) -> float:
+        """The additional pause before a retry at the current node. It takes at most half of the time until `end`."""
+        return min(self.timeouts.pause(self.url(self.node)), max(end - now(), 0) / 2)
 
     def connections(self) -> Iterator[Connection]:
         for pool in self._pools.copy().values():
@@ -169,17 +181,31 @@ class Transport:
                 if now() + pause >= end or misconfigured >= set(self.urls):
                     raise
                 log.debug("retrying a request: %s", error)
-            sleep(pause)
+            sleep(pause + self.retry_pause(end - pause))
 
     def attempt(self, request: Request, node: int) -> Reply:
-        """Asks one node. If it rejects credentials that have just been replaced, asks it again."""
+        """Asks one node. If a reused connection turns out to be closed, retries once on a new one."""
+        end = now() + self._limits(request, self.url(node))[1]
+        try:
+            return self._authenticated(request, node, reuse=True)
+        except _StaleConnection:
+            log.debug("retrying a request on a new connection to %s", self.url(node))
+        try:
+            return self._authenticated(replace(request, end=end), node, reuse=False)
+        except Error as error:
+            # The node may have received the first request.
+            error.may_have_applied = True
+            raise
+
+    def _authenticated(self, request: Request, node: int, *, reuse: bool) -> Reply:
+        """If the node rejects credentials that have just been replaced, asks it again."""
         used = self._credentials(check_now=False)
         try:
-            return self._exchange(request, node, *used)
+            return self._exchange(request, node, *used, reuse=reuse)
         except (Unauthenticated, ConfigError) as error:
             if error.may_have_applied or (current := self._credentials(check_now=True)) == used:
                 raise
-        return self._exchange(request, node, *current)
+        return self._exchange(request, node, *current, reuse=reuse)
 
     def _credentials(self, *, check_now: bool) -> tuple[str, ssl.SSLContext]:
         token = self.token
@@ -192,12 +218,15 @@ class Transport:
                 raise ConfigError(f"the token callback failed: {error!r}") from error
         return token, self._tls.get(check_now=check_now)
 
-    def _exchange(self, request: Request, node: int, token: str, tls: ssl.SSLContext) -> Reply:
+    def _exchange(self, request: Request, node: int, token: str, tls: ssl.SSLContext, *, reuse: bool) -> Reply:
         check_cancelled()
+        started = now()
+        was_current = node == self.node
         url = self.url(node)
         pool = self._pool()
         prepared = self._prepare(request, url, token)
-        connection = pool.take(tls)
+        connection = pool.take(url, tls, reuse=reuse)
+        response = None
         try:
             response = pool.send(connection, prepared)
             # A success without this header comes from another server.
@@ -207,7 +236,15 @@ class Transport:
         except BaseException as error:
             pool.discard(connection)
             if isinstance(error, httpx.TimeoutException):
+                self.timeouts.record(url, started)
                 self._leave_hung(node)
+                # If a firewall has dropped the idle connections too, each would cost another timeout.
+                pool.close_idle(url)
+            is_closed = isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError)
+            is_early = response is None and now() - started < self._limits(request, url)[0]
+            if is_closed and is_early and connection.is_reused:
+                pool.close_idle(url)
+                raise _StaleConnection from error
             if isinstance(error, httpx.RequestError):
                 raise transport_error(url, error) from error
             if isinstance(error, ssl.SSLError):
@@ -222,14 +259,29 @@ class Transport:
             pool.put_back(connection)
         failure = None if is_good else response_error(url, response, has_worked=url in self._proven_urls)
         self._learn(reply, failure)
+        # A watch that began at a skipped node stays there, and its probes keep their connection.
+        if was_current and node in self._placement.skipped and not connection.stream:
+            pool.close_idle(url)
         if failure:
             raise failure
         return reply
 
-    def _prepare(self, request: Request, url: str, token: str) -> httpx.Request:
+    def _limits(self, request: Request, url: str) -> tuple[float, float]:
+        """The server's timeout for an attempt, and how long the client waits."""
         left = max(request.end - now(), 0.001)
-        timeout = max(min(self.timeout, request.timeout or self.timeout, left), 0.05)
-        patience = min(timeout + request.wait + (0 if request.timeout else _GRACE), left)
+        wanted = (request.timeout or self.timeout) * (self.timeouts.factor(url) if request.backs_off else 1)
+        timeout = max(min(self.timeout, wanted, left), 0.05)
+        return timeout, min(timeout + request.wait + (0 if request.timeout else _GRACE), left)
+
+    def _prepare(self, request: Request, url: str, token: str) -> httpx.Request:
+        timeout, patience = self._limits(request, url)
+        end = now() + patience
+        phases = httpx.Timeout(patience, connect=min(timeout, _CONNECT_TIMEOUT * self.timeouts.factor(url))).as_dict()
+
+        def deduct_elapsed(*_: object) -> None:
+            """httpx times each phase separately, but a slow handshake must not extend a renewal."""
+            phases["read"] = max(end - now(), 0.001)
+
         headers = _HEADERS | self.clusters.headers(request.origin)
         headers["user-agent"] = f"python-httpx/{httpx.__version__}"
         if token:
@@ -242,7 +294,7 @@ class Transport:
                 url + request.target(duration(timeout)),
                 headers=headers | request.headers,
                 content=request.body,
-                extensions={"timeout": httpx.Timeout(patience, connect=min(timeout, 2)).as_dict()},
+                extensions={"timeout": phases, "trace": deduct_elapsed if request.timeout else None},
             )
         except httpx.InvalidURL as error:
             raise Error(f"invalid request: {error}") from error
@@ -251,6 +303,10 @@ class Transport:
         if not isinstance(failure, Unavailable | ConfigError):
             self._proven_urls.add(self.url(reply.node))
             reply.pool.responded_at = now()
+            self.timeouts.reset()
+            is_crowded = reply.response.headers.get("mmapd-crowded") == "true"
+            if reply.node == self.node and self._placement.skips(reply.node, is_crowded=is_crowded):
+                self.leave(reply.node)
         elif failure.status == httpx.codes.GATEWAY_TIMEOUT:
             self._leave_hung(reply.node)
         superseded = self.clusters.superseded
