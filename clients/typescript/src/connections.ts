@@ -5,47 +5,59 @@ import { Buffer } from "node:buffer";
 import * as http from "node:http";
 import * as https from "node:https";
 import type { Reloading, Tls } from "./credentials.js";
-import { type HttpResponse, isTlsFailure } from "./protocol.js";
+import { type HttpResponse, isTlsFailure, StaleConnectionError } from "./protocol.js";
 import { onAbort } from "./time.js";
 
-/** Idle connections close before the shortest common timeout of proxies. The transport's queue bounds their number. */
-const POOL = { keepAlive: true, timeout: 4000 };
+/**
+ * Idle connections outlast the intervals of renewals and probes, but not the 60 s after which many proxies close them.
+ * The transport's queue bounds their number.
+ */
+const POOL = { keepAlive: true, timeout: 45_000 };
 
 export class Connections {
-  readonly #connectTimeout: number;
   readonly #tls?: Reloading<Tls>;
-  readonly #plain = new http.Agent(POOL);
-  #secure?: { tls?: Tls; agent: https.Agent };
+  /** One for each origin. */
+  readonly #pools = new Map<string, { tls?: Tls; agent: http.Agent }>();
 
-  constructor(connectTimeout: number, tls?: Reloading<Tls>) {
-    this.#connectTimeout = connectTimeout;
+  constructor(tls?: Reloading<Tls>) {
     this.#tls = tls;
   }
 
-  async fetch(url: string, init: RequestInit): Promise<HttpResponse> {
-    if (!url.startsWith("https:")) return this.#send(url, init, this.#plain);
+  async fetch(url: string, init: RequestInit, connectTimeout: number): Promise<HttpResponse> {
+    if (!url.startsWith("https:")) return this.#send(url, init, connectTimeout);
     const tls = this.#tls?.get();
     try {
-      return await this.#send(url, init, this.#agentFor(tls));
+      return await this.#send(url, init, connectTimeout, tls);
     } catch (error) {
       if (!isTlsFailure(error) || this.#tls?.reload() === tls) throw error;
-      return this.#send(url, init, this.#agentFor(this.#tls?.get()));
+      return this.#send(url, init, connectTimeout, this.#tls?.get());
     }
   }
 
+  closeIdle(url: string): void {
+    const idle = this.#pools.get(new URL(url).origin)?.agent.freeSockets;
+    for (const socket of Object.values(idle ?? {}).flat()) socket?.destroy();
+  }
+
   close(): void {
-    this.#plain.destroy();
-    this.#secure?.agent.destroy();
+    for (const { agent } of this.#pools.values()) agent.destroy();
   }
 
   /** The connections of a replaced agent finish their requests, and close once idle. */
-  #agentFor(tls: Tls | undefined): https.Agent {
-    if (!this.#secure || this.#secure.tls !== tls) this.#secure = { tls, agent: new https.Agent({ ...POOL, ...tls }) };
-    return this.#secure.agent;
+  #agentFor(url: string, tls: Tls | undefined): http.Agent {
+    const { origin, protocol } = new URL(url);
+    const pool = this.#pools.get(origin);
+    if (pool && pool.tls === tls) return pool.agent;
+    this.closeIdle(url);
+    const agent = protocol === "https:" ? new https.Agent({ ...POOL, ...tls }) : new http.Agent(POOL);
+    this.#pools.set(origin, { tls, agent });
+    return agent;
   }
 
-  #send(url: string, { method, headers, body, signal }: RequestInit, agent: http.Agent): Promise<HttpResponse> {
-    const isPlain = agent === this.#plain;
+  #send(url: string, init: RequestInit, connectTimeout: number, tls?: Tls): Promise<HttpResponse> {
+    const { method, headers, body, signal } = init;
+    const isPlain = !url.startsWith("https:");
+    const agent = this.#agentFor(url, tls);
     return new Promise((resolve, reject) => {
       const request = (isPlain ? http : https).request(url, {
         method,
@@ -58,7 +70,10 @@ export class Connections {
         // After a complete response, the connection may already serve another request.
         if (!response?.readableEnded) request.destroy();
       };
-      request.on("error", reject);
+      request.on("error", (cause: NodeJS.ErrnoException) => {
+        const isStale = request.reusedSocket && (cause.code === "ECONNRESET" || cause.code === "EPIPE");
+        reject(isStale ? new StaleConnectionError(cause.message, { cause }) : cause);
+      });
       request.on("response", (message) => {
         response = message;
         resolve(adapt(message));
@@ -66,7 +81,7 @@ export class Connections {
       request.on("socket", (socket) => {
         if (!socket.connecting) return;
         const expire = () => fail(Object.assign(new Error("no connection in time"), { code: "CONNECT_TIMEOUT" }));
-        const timer = setTimeout(expire, this.#connectTimeout);
+        const timer = setTimeout(expire, connectTimeout);
         socket.once(isPlain ? "connect" : "secureConnect", () => clearTimeout(timer));
         request.once("close", () => clearTimeout(timer));
       });

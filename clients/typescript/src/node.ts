@@ -61,9 +61,10 @@ export function connect(target: Target = {}): Client {
 
   const needsTls = !options.fetch && endpoints.some((url) => url.startsWith("https:"));
   const tls = needsTls ? tlsFromFiles({ cacert, cert, key }, saved.ca, log) : undefined;
-  const connections = new Connections(Math.min(options.timeout ?? 2000, 2000), tls);
+  const connections = new Connections(tls);
   const platform = {
-    fetch: options.fetch ?? connections.fetch.bind(connections),
+    fetch: connections.fetch.bind(connections),
+    closeIdle: connections.closeIdle.bind(connections),
     reload() {
       tokenFile?.reload();
       tls?.reload();

@@ -18,6 +18,8 @@ export interface Request {
   body?: Uint8Array;
   /** Limits an attempt, for a response that is useless if late. */
   timeout?: number;
+  /** Whether `timeout` grows after timeouts at the endpoint, up to the client's. */
+  backsOff?: boolean;
   /** Replaces the client's deadline. */
   deadline?: number;
   /** How long the server may hold the request in a queue. */
@@ -90,6 +92,9 @@ export function clusterIds(headers: ResponseHeaders, name: string): string[] {
 export function clusterOf(headers: ResponseHeaders): string | undefined {
   return clusterIds(headers, "mmapd-cluster")[0];
 }
+
+/** A reused connection was closed before the response began. */
+export class StaleConnectionError extends Error {}
 
 /** `fetch` wraps the system's error on Node.js, and hides it in browsers. */
 function systemError(error: unknown): { name?: string; message?: string; code?: unknown; syscall?: string } {

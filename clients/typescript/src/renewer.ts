@@ -1,7 +1,7 @@
 // The requests that grant, renew and revoke a lease. They bypass the queue.
 
 import { NotFoundError, UnauthenticatedError, UnavailableError } from "./errors.js";
-import { asWrite, OtherClusterError, type ResponseHeaders } from "./protocol.js";
+import { asWrite, OtherClusterError, type Request, type ResponseHeaders } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { now, sleep, sleepUntil } from "./time.js";
 import type { Transport } from "./transport.js";
@@ -37,7 +37,8 @@ export class Renewer {
 
   async grant(signal: AbortSignal, deadline?: number): Promise<void> {
     const body = toJson({ ttl: duration(this.ttl) });
-    const request = { method: "POST", path: "/v1/leases", body, timeout: this.#shareOf(this.ttl), deadline };
+    const timeout = this.#shareOf(this.ttl);
+    const request = { method: "POST", path: "/v1/leases", body, timeout, backsOff: true, deadline };
     for (;;) {
       // Any attempt may have created the lease, so its lifetime counts from the first one.
       const asked = now();
@@ -56,16 +57,20 @@ export class Renewer {
 
   async renew(left: number, signal?: AbortSignal, deadline = this.#transport.deadline): Promise<ResponseHeaders> {
     const end = now() + deadline;
-    const request = {
+    const share = this.#shareOf(left);
+    const request: Request = {
       method: "POST",
       path: `/v1/leases/${this.id}/keepalive`,
-      timeout: this.#shareOf(left),
       deadline: 0,
       headers: this.headers,
       origin: this.origin,
     };
+    let pause = 0;
     for (;;) {
       const asked = now();
+      // While the lease is valid, an attempt and the pause before it fit into the endpoint's share.
+      request.backsOff = asked >= this.validUntil;
+      request.timeout = request.backsOff ? share : Math.max(share - pause, share / 2);
       try {
         const { headers, cluster } = await this.#transport.send(request, { signal, isUrgent: true });
         this.origin ??= cluster;
@@ -74,7 +79,9 @@ export class Renewer {
       } catch (error) {
         const awaitsToken = error instanceof UnauthenticatedError && this.#transport.reloadsToken;
         if (!(error instanceof UnavailableError || awaitsToken)) throw error;
-        const pause = Math.max(error instanceof UnavailableError ? error.retryAfter : 0, Math.min(this.ttl / 50, 250));
+        pause = Math.min(this.ttl / 50, 250) + this.#transport.retryPause(end);
+        if (now() < this.validUntil) pause = Math.min(pause, share / 2);
+        if (error instanceof UnavailableError) pause = Math.max(pause, error.retryAfter);
         if (now() + pause >= end) throw error;
         await sleep(pause, signal);
       }

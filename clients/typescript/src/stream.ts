@@ -1,7 +1,8 @@
 // A stream of changes that continues on another node, without gaps or duplicates.
 //
 // A node that is cut off from the quorum still sends progress messages. The stream therefore probes its node with a
-// linearizable read now and then. The probes also bound the age of a cache.
+// linearizable read at random intervals. The probes also bound the age of a cache. They have their own timer, because a
+// write reaches all streams at once and would align them.
 
 import { CompactedError, MmapdError, UnavailableError } from "./errors.js";
 import { Failover } from "./failover.js";
@@ -40,6 +41,8 @@ export class ChangeStream {
   readonly #name: string;
   readonly #query: Request["query"];
   #position?: number;
+  /** The position up to which the reader has processed the events. */
+  #consumed = -1;
   #failures = 0;
   /** The probes whose revision the stream has not reached. */
   #pending: { revision: number; asked: number }[] = [];
@@ -90,10 +93,8 @@ export class ChangeStream {
         if (++this.#failures === QUIET_FAILURES * transport.urls.length) {
           transport.log.warn(`the watch of ${this.#name} is disconnected, and keeps retrying: ${error}`);
         }
-        await sleep(
-          Math.max(backoff(this.#failures), error instanceof UnavailableError ? error.retryAfter : 0),
-          signal,
-        );
+        const pause = backoff(this.#failures) + transport.retryPause(end);
+        await sleep(Math.max(pause, error instanceof UnavailableError ? error.retryAfter : 0), signal);
       }
     }
   }
@@ -103,6 +104,7 @@ export class ChangeStream {
     const scope = new Scope(signal);
     const url = transport.url(node);
     transport.streams.set(scope, url);
+    let probeFailure: unknown;
     try {
       // With `text/event-stream` alone, a node would take a browser for an `EventSource`, and hide errors.
       const headers: Record<string, string> = { accept: "text/event-stream, application/problem+json" };
@@ -113,11 +115,12 @@ export class ChangeStream {
       const cluster = clusterOf(response.headers);
       const reader = response.body.getReader();
       const parser = new EventParser();
-      let probed = now();
+      let isProbing = false;
       for (;;) {
         scope.expireIn(transport.idleTimeout);
         const { value } = await reader.read().catch((cause) => Promise.reject(transportError(url, cause, scope)));
         scope.expireIn(Number.POSITIVE_INFINITY);
+        if (probeFailure) throw probeFailure;
         if (!value) return;
         for (const { event, data } of parser.feed(value)) {
           // Other messages end the stream. The next request then fails with the details, or succeeds.
@@ -129,15 +132,18 @@ export class ChangeStream {
           this.#position = revision;
           yield { revision, changes: events.map((body) => this.#prefix.change(body)) };
         }
-        if (now() - probed >= transport.idleTimeout / PROBES) {
-          await this.#probe(node, scope.signal);
-          probed = now();
-        }
-        while (this.#pending[0] && this.#pending[0].revision <= (this.#position ?? -1)) {
-          this.currentAt = this.#pending[0].asked;
-          this.#pending.shift();
-        }
+        this.#consumed = this.#position ?? -1;
+        this.#confirm();
+        if (isProbing) continue;
+        isProbing = true;
+        this.#keepProbing(node, scope.signal).catch((error) => {
+          if (scope.signal.aborted) return;
+          probeFailure = error;
+          scope.abort(error);
+        });
       }
+    } catch (error) {
+      throw probeFailure ?? error;
     } finally {
       transport.streams.delete(scope);
       scope.abort();
@@ -145,8 +151,25 @@ export class ChangeStream {
     }
   }
 
+  #confirm(): void {
+    while (this.#pending[0] && this.#pending[0].revision <= this.#consumed) {
+      this.currentAt = this.#pending[0].asked;
+      this.#pending.shift();
+    }
+  }
+
+  async #keepProbing(node: number, signal: AbortSignal): Promise<never> {
+    for (;;) {
+      await sleep(((1 + Math.random()) * this.#transport.idleTimeout) / PROBES, signal);
+      await this.#probe(node, signal);
+      this.#confirm();
+    }
+  }
+
   async #probe(node: number, signal: AbortSignal): Promise<void> {
     const asked = now();
+    // The stream may overtake the probe's response.
+    const position = this.#position ?? 0;
     let revision: number;
     try {
       // An empty transaction needs no permission.
@@ -158,8 +181,8 @@ export class ChangeStream {
       if (error instanceof MmapdError && (!(error instanceof UnavailableError) || error.status === 429)) return;
       throw error;
     }
-    if (revision < (this.#position ?? 0)) {
-      throw new CompactedError(`the cluster is at revision ${revision}, before the watch's ${this.#position}`);
+    if (revision < position) {
+      throw new CompactedError(`the cluster is at revision ${revision}, before the watch's ${position}`);
     }
     this.#failures = 0;
     this.#pending = [...this.#pending.slice(-63), { revision, asked }];

@@ -12,6 +12,7 @@ import {
   UnavailableError,
 } from "./errors.js";
 import { Failover } from "./failover.js";
+import { Placement, Timeouts } from "./load.js";
 import { Log } from "./log.js";
 import type { ClientOptions } from "./options.js";
 import {
@@ -23,6 +24,7 @@ import {
   type Request,
   type ResponseHeaders,
   responseError,
+  StaleConnectionError,
   target,
   transportError,
 } from "./protocol.js";
@@ -32,7 +34,8 @@ import { duration, JSON_TYPE } from "./values.js";
 
 /** What differs between runtimes. */
 export interface Platform {
-  fetch?: (url: string, init: RequestInit) => Promise<HttpResponse>;
+  fetch?: (url: string, init: RequestInit, connectTimeout: number) => Promise<HttpResponse>;
+  closeIdle?: (url: string) => void;
   /** Reads the credentials' files again. */
   reload?: () => void;
   close?: () => void;
@@ -54,6 +57,7 @@ export interface Reply<T> {
 
 /** The client waits this much longer than the server, so that the server can report the outcome. */
 const GRACE = 1000;
+const CONNECT_TIMEOUT = 2000;
 /** The slowest transfer of a body that the client accepts. */
 const BYTES_PER_MS = 256;
 /** A call's own timeout counts against a node only if the node had this long to respond. */
@@ -74,6 +78,9 @@ export class Transport {
   readonly #token: NonNullable<ClientOptions["token"]>;
   readonly #platform: Platform;
   readonly #queue: Queue;
+  readonly #send: NonNullable<Platform["fetch"]>;
+  readonly #timeouts = new Timeouts();
+  readonly #placement: Placement;
   /** The URLs at which a node has responded. */
   readonly #proven = new Set<string>();
   /** When the cluster last served a request from the queue. */
@@ -82,7 +89,7 @@ export class Transport {
   #outage?: MmapdError;
 
   constructor(options: ClientOptions, platform: Platform = {}) {
-    const { token, maxConnections = 32 } = options;
+    const { token, fetch: custom, maxConnections = 32 } = options;
     this.urls = nodeUrls(options.endpoints, "http");
     this.timeout = options.timeout ?? 5000;
     this.deadline = options.deadline ?? 30_000;
@@ -90,7 +97,9 @@ export class Transport {
     this.log = new Log(options.logger);
     this.clusters = new Clusters(this.log);
     this.#token = typeof token === "function" ? token : checkedToken(token ?? "");
-    this.#platform = { fetch: options.fetch, ...platform };
+    this.#platform = platform;
+    this.#send = platform.fetch && !custom ? platform.fetch : (url, init) => (custom ?? fetch)(url, init);
+    this.#placement = new Placement(this.urls.length);
     this.#queue = new Queue(maxConnections);
     if (!this.urls.length) throw new ConfigError("a client needs at least one endpoint");
     if (!(this.timeout > 0 && this.idleTimeout > 0 && maxConnections > 0))
@@ -106,6 +115,11 @@ export class Transport {
     return this.urls[node % this.urls.length] as string;
   }
 
+  /** The additional pause before a retry at the current node. It takes at most half of the time until `end`. */
+  retryPause(end: number): number {
+    return Math.min(this.#timeouts.pause(this.url(this.node)), Math.max(end - now(), 0) / 2);
+  }
+
   /** Throws if a failure is final. Otherwise moves on from the node, and returns the error to report. */
   failOver(failover: Failover, failure: MmapdError, node: number, origin: string | undefined): MmapdError {
     const { error, isFinal } = failover.judge(failure, this.url(node), origin);
@@ -116,6 +130,12 @@ export class Transport {
     this.log.debug(`an attempt at ${this.url(node)} failed: ${failure.message}`);
     this.#leave(node, failure.isHung);
     return error;
+  }
+
+  #timedOut(node: number, started: number): void {
+    this.#timeouts.record(this.url(node), started);
+    // If a firewall has dropped the idle connections too, each would cost another timeout.
+    this.#platform.closeIdle?.(this.url(node));
   }
 
   #leave(node: number, isHung: boolean): void {
@@ -203,7 +223,10 @@ export class Transport {
         );
         progress.mayHaveApplied = !isStored && (progress.mayHaveApplied || failure.mayHaveApplied);
         // Calls with a short timeout would otherwise stay on a hung node for good.
-        if (scope.isExpired && now() - asked >= FAIR_WAIT) this.#leave(node, true);
+        if (scope.isExpired && now() - asked >= FAIR_WAIT) {
+          this.#timedOut(node, asked);
+          this.#leave(node, true);
+        }
         scope.signal.throwIfAborted();
         const error = this.failOver(failover, failure, node, request.origin);
         progress.failure = error;
@@ -211,13 +234,14 @@ export class Transport {
         let pause = failures < this.urls.length ? 0 : backoff(failures - this.urls.length);
         if (error instanceof UnavailableError) pause = Math.max(pause, error.retryAfter);
         if (now() + pause >= end) throw error;
-        await sleep(pause, scope.signal);
+        await sleep(pause + this.retryPause(end - pause), scope.signal);
       }
     }
   }
 
   async attempt<T>(request: Request, node: number, signal: AbortSignal): Promise<Reply<T>> {
     const scope = new Scope(signal);
+    const wasCurrent = node === this.node;
     try {
       const response = await this.open(request, node, scope);
       const { headers } = response;
@@ -227,6 +251,8 @@ export class Transport {
       return { body: body as T, headers, cluster: clusterOf(headers) };
     } finally {
       scope.end();
+      // A watch that began at a skipped node stays there, and its probes keep their connection.
+      if (wasCurrent && this.#placement.skipped.includes(node)) this.#platform.closeIdle?.(this.url(node));
     }
   }
 
@@ -234,13 +260,18 @@ export class Transport {
   async open(request: Request, node: number, scope: Scope): Promise<HttpResponse> {
     const token = await this.#currentToken(scope);
     try {
-      return await this.#fetch(request, this.url(node), token, scope);
+      return await this.#fetch(request, node, token, scope);
     } catch (error) {
       if (!(error instanceof UnauthenticatedError)) throw error;
       this.#platform.reload?.();
-      const renewed = await this.#currentToken(scope);
-      if (renewed === token) throw error;
-      return this.#fetch(request, this.url(node), renewed, scope);
+      try {
+        const renewed = await this.#currentToken(scope);
+        if (renewed === token) throw error;
+        return await this.#fetch(request, node, renewed, scope);
+      } catch (last) {
+        if (last instanceof MmapdError) last.mayHaveApplied ||= error.mayHaveApplied;
+        throw last;
+      }
     }
   }
 
@@ -257,8 +288,10 @@ export class Transport {
     return checkedToken(token);
   }
 
-  async #fetch(request: Request, url: string, token: string, scope: Scope): Promise<HttpResponse> {
+  async #fetch(request: Request, node: number, token: string, scope: Scope): Promise<HttpResponse> {
     scope.signal.throwIfAborted();
+    const started = now();
+    const url = this.url(node);
     const { method, body } = request;
     const headers: Record<string, string> = {
       accept: JSON_TYPE,
@@ -266,7 +299,9 @@ export class Transport {
       ...(body && { "content-type": JSON_TYPE }),
       ...this.clusters.requestHeaders(request.origin),
     };
-    const timeout = Math.max(Math.min(this.timeout, request.timeout ?? this.timeout), 50);
+    const factor = this.#timeouts.factor(url);
+    const wanted = (request.timeout ?? this.timeout) * (request.backsOff ? factor : 1);
+    const timeout = Math.max(Math.min(this.timeout, wanted), 50);
     // An invalid argument must not pass for a network error.
     const path = target(request, duration(timeout));
     for (const [name, value] of Object.entries(request.headers ?? {})) {
@@ -275,16 +310,36 @@ export class Transport {
     }
     scope.expireIn(timeout + (request.wait ?? 0) + (request.timeout ? 0 : GRACE) + (body?.length ?? 0) / BYTES_PER_MS);
     const init = { method, headers, body, signal: scope.signal, cache: "no-store", redirect: "manual" } as RequestInit;
+    const send = () => this.#send(url + path, init, Math.min(this.timeout, CONNECT_TIMEOUT * factor));
+    // If so, the node may have received the first request.
+    let isResent = false;
     let response: HttpResponse;
     let error: MmapdError | undefined;
     try {
-      response = await (this.#platform.fetch ?? fetch)(url + path, init);
+      try {
+        response = await send();
+      } catch (cause) {
+        if (!(cause instanceof StaleConnectionError) || now() - started >= timeout) throw cause;
+        // The retry needs a new connection, because the other idle ones are probably closed too.
+        this.#platform.closeIdle?.(url);
+        isResent = true;
+        response = await send();
+      }
       // A success without this header comes from another server.
       if (!response.ok || !response.headers.has("mmapd-node")) {
         error = responseError(url, response, await response.text(), this.#proven.has(url));
       }
     } catch (cause) {
-      throw transportError(url, cause, scope);
+      const failure = transportError(url, cause, scope);
+      failure.mayHaveApplied ||= isResent;
+      if (failure.isHung) this.#timedOut(node, started);
+      throw failure;
+    }
+    if (error) error.mayHaveApplied ||= isResent;
+    if (!(error instanceof UnavailableError || error instanceof ConfigError)) {
+      this.#timeouts.reset();
+      const isCrowded = response.headers.get("mmapd-crowded") === "true";
+      if (node === this.node && this.#placement.skips(node, isCrowded)) this.#leave(node, false);
     }
     if (!error || error.code) this.#proven.add(url);
     this.clusters.notePredecessors(response.headers);

@@ -54,15 +54,30 @@ export async function startProxy(first: string) {
     if (proxy.ignored?.test(url)) return;
     if (typeof target === "number") return void outgoing.writeHead(target).end();
     const forwarded = request(target + url, { method, headers }, (response) => {
+      if (proxy.drops > 0) {
+        proxy.drops--;
+        response.resume();
+        return void outgoing.destroy();
+      }
+      if (proxy.crowded) response.headers["mmapd-crowded"] = "true";
       pipeline(response, outgoing.writeHead(response.statusCode ?? 502, response.headers), () => {});
     });
     incoming.pipe(forwarded).on("error", () => outgoing.destroy());
   }).listen(0, "127.0.0.1");
-  server.on("connection", () => proxy.connections++);
+  server.keepAliveTimeout = 0;
+  server.on("connection", (socket) => {
+    proxy.connections++;
+    proxy.open++;
+    socket.on("close", () => proxy.open--);
+  });
   await once(server, "listening");
   const proxy = {
     url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
     connections: 0,
+    open: 0,
+    /** So many of the next requests reach the node, but their connection is closed instead of a response. */
+    drops: 0,
+    crowded: false,
     requests: [] as string[],
     /** These requests get no response. */
     ignored: undefined as RegExp | undefined,

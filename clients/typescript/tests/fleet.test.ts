@@ -1,0 +1,168 @@
+// What keeps many clients from overloading a node: spread probes, kept connections, backoff, and crowded nodes.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import type { ClientRequest } from "node:http";
+import { afterEach, mock } from "node:test";
+import { promisify } from "node:util";
+import { client, startProxy, until, withNode } from "./support.js";
+
+afterEach(() => mock.restoreAll());
+
+/** An idle timeout whose probes are the only timers between 1,000 and 2,000 s. */
+const idleTimeout = 6_000_000;
+
+/** Returns the probes' timers, which the test fires. */
+function probeTimers() {
+  const calls: { fire: () => void; time: number }[] = [];
+  const original = setTimeout;
+  mock.method(globalThis, "setTimeout", (fire: () => void, time: number, ...rest: []) => {
+    if (time >= idleTimeout / 6 && time <= idleTimeout / 3) calls.push({ fire, time });
+    return original(fire, time, ...rest);
+  });
+  return calls;
+}
+
+withNode("probes follow their own timer, and a failed one moves the cache", async (_, url) => {
+  using first = await startProxy(url);
+  using second = await startProxy(url);
+  const timers = probeTimers();
+  await using db = client([first.url, second.url], { idleTimeout });
+  const cache = await db.cache("");
+  await until(() => timers.length);
+  await db.register("a", 1, { ttl: 600_000 });
+  for (let count = 0; count < 5; count++) {
+    await cache.waitFor(await db.put("b", count));
+    assert.equal(first.requests.filter((path) => path.includes("/txn")).length, count);
+    const asked = performance.now();
+    timers[count].fire();
+    await until(() => timers[count + 1] && cache.age <= performance.now() - asked);
+  }
+  assert.equal(new Set(timers.map(({ time }) => time)).size, 6);
+  assert.equal(first.connections, 2);
+  first.drops = 2;
+  timers[5].fire();
+  await until(() => second.requests.join().includes("watch"));
+});
+
+withNode("a stream may overtake a probe", async (other, url) => {
+  const timers = probeTimers();
+  const delayed = async (target: string, init: RequestInit) => {
+    const response = await fetch(target, init);
+    if (target.includes("/txn")) await Promise.all([other.put("a", 1), event]);
+    return response;
+  };
+  await using db = client(url, { idleTimeout, fetch: delayed });
+  const watch = await db.watch();
+  const event: Promise<unknown> = watch.next();
+  await until(() => timers.length);
+  timers[0].fire();
+  await until(() => timers[1]);
+  assert.equal(await other.put("a", 2), (await watch.next()).value?.revision);
+});
+
+withNode("idle connections are kept for 45 s, but do not keep the process alive", async (db, url) => {
+  const requests: ClientRequest[] = [];
+  const note = (message: unknown) => requests.push((message as { request: ClientRequest }).request);
+  subscribe("http.client.request.start", note);
+  await db.get("a").finally(() => unsubscribe("http.client.request.start", note));
+  assert.equal(requests[0].socket?.timeout, 45_000);
+  const script = `import("mmapd").then(({ connect }) => connect("${url}").get("a"))`;
+  await promisify(execFile)(process.execPath, ["-e", script], { timeout: 40_000 });
+});
+
+withNode("a closed connection is retried once at the same node", async (_, url) => {
+  using first = await startProxy(url);
+  using second = await startProxy(url);
+  await using db = client([first.url, second.url]);
+  await Promise.all([db.get("a"), db.get("a"), db.get("a")]);
+  // The client has not yet noticed that all three are closed.
+  first.restart(url);
+  await db.put("a", 1);
+  first.drops = 1;
+  await db.put("a", 2);
+  assert.deepEqual([first.connections, second.connections], [5, 0]);
+  first.drops = 9;
+  await db.put("a", 3);
+  assert.deepEqual([first.connections, second.connections], [6, 1]);
+  assert.equal((await db.get("a"))?.version, 3);
+});
+
+withNode("a refused retry leaves the outcome unknown", async (_, url) => {
+  using proxy = await startProxy(url);
+  await using db = client(proxy.url, { deadline: 0 });
+  await db.get("a");
+  proxy.ignored = /./;
+  const failed = assert.rejects(db.put("a", 1), { mayHaveApplied: true });
+  await until(() => proxy.requests.length === 2);
+  proxy[Symbol.dispose]();
+  await failed;
+});
+
+/** A `fetch` whose next `remaining` requests time out at once. It lists their timeouts in milliseconds. */
+function startOutage() {
+  const outage = {
+    remaining: 0,
+    timeouts: [] as number[],
+    async fetch(target: string, init: RequestInit) {
+      if (!outage.remaining) return fetch(target, init);
+      outage.remaining--;
+      outage.timeouts.push(Number(/timeout=(\d+)ms/.exec(target)?.[1]));
+      throw Object.assign(new Error("timed out"), { code: "CONNECT_TIMEOUT" });
+    },
+  };
+  return outage;
+}
+
+withNode("timeouts back off by endpoint until a success", async (_, url) => {
+  using proxy = await startProxy(url);
+  const outage = startOutage();
+  await using db = client([url, proxy.url], { fetch: outage.fetch, timeout: 60_000, deadline: 0 });
+  const grant = () => assert.rejects(db.lease({ ttl: 20_000 }));
+  outage.remaining = 10;
+  await Promise.all([grant(), grant(), grant()]);
+  while (outage.remaining) await grant();
+  await db.get("a");
+  outage.remaining = 1;
+  await grant();
+  const seconds = outage.timeouts.map((time) => time / 1000);
+  assert.deepEqual(seconds, [10, 10, 10, 10, 20, 20, 40, 40, 60, 60, 10]);
+});
+
+withNode("a renewal and its pause keep to their share", async (_, url) => {
+  using proxy = await startProxy(url);
+  const outage = startOutage();
+  await using db = client([url, proxy.url], { fetch: outage.fetch, timeout: 60_000 });
+  await db.register("a", 1, { ttl: 150_000 });
+  outage.remaining = 3;
+  mock.method(Math, "random", () => 0.1);
+  // The client takes this for a suspension, so the renewal is due.
+  const wallClock = Date.now;
+  mock.method(Date, "now", () => wallClock() + 50_000);
+  await until(() => !outage.remaining);
+  assert.deepEqual(outage.timeouts, [50_000, 50_000 - 250, 50_000 - 250 - 50]);
+});
+
+withNode("a new client skips crowded nodes once", async (_, url) => {
+  using first = await startProxy(url);
+  using second = await startProxy(url);
+  using third = await startProxy(url);
+  const proxies = [first, second, third];
+  for (const [crowded, requests] of ["8,0,0", "3,5,0", "3,1,4", "6,1,1"].entries()) {
+    for (const [index, proxy] of proxies.entries()) Object.assign(proxy, { crowded: index < crowded, requests: [] });
+    await using db = client(proxies.map((proxy) => proxy.url));
+    await Promise.all([db.get("a"), db.put("b", 1), db.put("c", 1)]);
+    for (let n = 0; n < 3; n++) await db.put("b", n);
+    const home = proxies[crowded % 3];
+    home.crowded = true;
+    for (let n = 0; n < 2; n++) await db.get("a");
+    assert.equal(proxies.map((proxy) => proxy.requests.length).join(), requests);
+    await until(() => proxies.every((proxy) => proxy === home || !proxy.open));
+    assert.ok(home.open, "the other connections have merely expired");
+  }
+  first.connections = 0;
+  await using lone = client(first.url);
+  for (let n = 0; n < 3; n++) await lone.get("a");
+  assert.equal(first.connections, 1);
+});
