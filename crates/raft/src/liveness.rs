@@ -23,6 +23,8 @@
 //! a start or the leader's exit. The node then uses a timeout of a few heartbeats. Each campaign
 //! doubles it, because votes may take longer, and the next leader restores it.
 
+use std::cmp::Reverse;
+
 use super::message::Effects;
 use super::progress::Progress;
 use super::types::NodeId;
@@ -79,10 +81,21 @@ impl Raft {
     }
 
     /// The best transfer target: the voter with the longest log among those that responded within
-    /// an election timeout.
+    /// an election timeout. Among equals it is the nearest.
     #[must_use]
     pub fn most_caught_up(&self) -> Option<NodeId> {
-        self.heard_voters().max_by_key(|(id, it)| (it.matched, *id)).map(|(id, _)| id)
+        self.heard_voters()
+            .max_by_key(|(id, it)| (it.matched, Reverse(it.distance), *id))
+            .map(|(id, _)| id)
+    }
+
+    /// Tells a leader its round trip to a follower, in any unit.
+    pub fn set_distance(&mut self, follower: NodeId, distance: u64) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.progress.get_mut(&follower)
+        {
+            progress.distance = distance;
+        }
     }
 
     /// The other voters that have responded within an election timeout.

@@ -45,6 +45,8 @@ pub struct Progress {
     pub(super) read_seq: u64,
     /// The newest commit index sent to the follower, capped at the entries that it has.
     pub(super) sent_commit: Index,
+    /// See [`crate::Raft::set_distance`].
+    pub(super) distance: u64,
 }
 
 impl Progress {
@@ -57,6 +59,7 @@ impl Progress {
             silent_ticks: 0,
             read_seq: 0,
             sent_commit: Index(0),
+            distance: 0,
         }
     }
 

@@ -15,7 +15,8 @@
 //!
 //! A follower asks its leader for the index and then serves the read itself. Each request has a new
 //! id, and the first id is random, so that the late response to an earlier process matches no
-//! request.
+//! request. A response serves the reads that arrived before its request was sent, even if that
+//! request was repeated meanwhile. Otherwise no read would succeed on a slow network.
 //!
 //! Leases save the round, but depend on clocks: see [`super::lease`].
 
@@ -52,19 +53,26 @@ impl Rounds {
 #[derive(Debug)]
 pub(super) struct ReadRequests {
     next_id: u64,
-    /// The id of the request in progress.
+    /// The id of the newest request, until its response arrives.
     id: Option<u64>,
     /// Ticks since the request was sent.
     silent_ticks: u32,
-    /// How many of `reads` the request covers. The others arrived later.
-    covered: usize,
-    /// Token and age in ticks of each read, oldest first.
-    reads: Vec<(u64, u32)>,
+    /// Oldest first.
+    reads: Vec<WaitingRead>,
+}
+
+#[derive(Debug)]
+struct WaitingRead {
+    token: u64,
+    /// Ticks since it arrived, or since the leader last confirmed a request.
+    age: u32,
+    /// The id of the first request that was sent after it arrived.
+    first_id: u64,
 }
 
 impl ReadRequests {
     pub(super) fn new(first_id: u64) -> Self {
-        Self { next_id: first_id, id: None, silent_ticks: 0, covered: 0, reads: Vec::new() }
+        Self { next_id: first_id, id: None, silent_ticks: 0, reads: Vec::new() }
     }
 
     /// Whether any read is waiting for the leader's response.
@@ -79,7 +87,8 @@ impl Raft {
         match &mut self.role {
             Role::Leader(_) => self.join_round(Reader::Local { token }, out),
             Role::Follower { leader: Some(_) } => {
-                self.read_requests.reads.push((token, 0));
+                let first_id = self.read_requests.next_id;
+                self.read_requests.reads.push(WaitingRead { token, age: 0, first_id });
                 if self.read_requests.id.is_none() && self.read_requests.reads.len() == 1 {
                     self.request_read_index();
                 }
@@ -197,40 +206,38 @@ impl Raft {
         self.read_requests.next_id = id.wrapping_add(1);
         self.read_requests.id = Some(id);
         self.read_requests.silent_ticks = 0;
-        self.read_requests.covered = self.read_requests.reads.len();
         self.send(leader, Message::ReadIndex { id });
     }
 
     pub(super) fn read_index_reply(&mut self, id: u64, index: Option<Index>, out: &mut Effects) {
-        if self.read_requests.id != Some(id) {
-            return;
-        }
-        self.read_requests.id = None;
+        let ReadRequests { next_id, id: newest, reads, .. } = &mut self.read_requests;
+        let is_newest = newest.take_if(|newest| *newest == id).is_some();
         // After a rejection, the next tick retries.
         let Some(index) = index else { return };
-        for (token, _) in self.read_requests.reads.drain(..self.read_requests.covered) {
-            out.reads.push((token, ReadOutcome::At(index)));
-        }
-        if !self.read_requests.reads.is_empty() {
+        let covers =
+            |it: &WaitingRead| id.wrapping_sub(it.first_id) < next_id.wrapping_sub(it.first_id);
+        let covered = reads.partition_point(covers);
+        out.reads.extend(reads.drain(..covered).map(|read| (read.token, ReadOutcome::At(index))));
+        reads.iter_mut().for_each(|read| read.age = 0);
+        if is_newest && !reads.is_empty() {
             self.request_read_index();
         }
     }
 
-    /// Retries a request that seems lost, and rejects reads that are older than an election
-    /// timeout.
+    /// Retries a request that seems lost, and rejects reads after an election timeout without a
+    /// confirmation.
     pub(super) fn tick_read_requests(&mut self, out: &mut Effects) {
         let leader = self.leader();
         let read_requests = &mut self.read_requests;
         if read_requests.reads.is_empty() {
             return;
         }
-        for (_, age) in &mut read_requests.reads {
-            *age += 1;
+        for read in &mut read_requests.reads {
+            read.age += 1;
         }
         let expired =
-            read_requests.reads.partition_point(|(_, age)| *age >= self.config.election_ticks);
-        read_requests.covered = read_requests.covered.saturating_sub(expired);
-        for (token, _) in read_requests.reads.drain(..expired) {
+            read_requests.reads.partition_point(|read| read.age >= self.config.election_ticks);
+        for WaitingRead { token, .. } in read_requests.reads.drain(..expired) {
             out.reads.push((token, ReadOutcome::Refused(leader)));
         }
         read_requests.silent_ticks += 1;
@@ -244,8 +251,7 @@ impl Raft {
     /// Rejects all waiting reads, because the leader has changed.
     pub(super) fn refuse_read_requests(&mut self, leader: Option<NodeId>, out: &mut Effects) {
         self.read_requests.id = None;
-        self.read_requests.covered = 0;
-        for (token, _) in self.read_requests.reads.drain(..) {
+        for WaitingRead { token, .. } in self.read_requests.reads.drain(..) {
             out.reads.push((token, ReadOutcome::Refused(leader)));
         }
     }

@@ -51,6 +51,7 @@ mod ready;
 mod repair;
 mod replaced;
 mod replicate;
+mod round_trips;
 mod rules;
 mod silence;
 mod snapshot_transfers;
@@ -182,8 +183,7 @@ pub struct Core<W> {
     /// Replication orders whose entries are not written yet or do not fit in the follower's window.
     orders: Vec<Replicate>,
     windows: window::Windows,
-    /// The send time of each peer's unacknowledged heartbeat.
-    heartbeats: BTreeMap<NodeId, u64>,
+    round_trips: BTreeMap<NodeId, round_trips::RoundTrips>,
     /// In ascending order of their indexes.
     proposals: VecDeque<Proposal<W>>,
     /// Reads that the protocol has not decided yet, by token.
@@ -288,7 +288,7 @@ impl<W> Core<W> {
             costly_until_tick: 0,
             orders: Vec::new(),
             windows: window::Windows::default(),
-            heartbeats: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
             proposals: VecDeque::new(),
             reads: BTreeMap::new(),
             next_read: 0,
@@ -659,11 +659,12 @@ impl<W> Core<W> {
         }
         self.take_orders(&mut effects);
         for envelope in effects.messages.drain(..) {
-            if matches!(envelope.message, Message::Heartbeat { .. }) {
+            if let Message::Heartbeat { read_seq, .. } = envelope.message {
                 if !self.may_send_to(envelope.to) {
                     continue;
                 }
-                self.heartbeats.insert(envelope.to, self.now.mono_us);
+                let round_trips = self.round_trips.entry(envelope.to).or_default();
+                round_trips.sent((envelope.term, read_seq), self.now.mono_us);
             }
             if !self.understands(&envelope) {
                 continue;
@@ -785,10 +786,12 @@ impl<W> Core<W> {
             self.clock.note_leader(envelope.term);
             self.leader_ahead_ms = clocks.wall_ms.cast_signed() - self.now.wall_ms.cast_signed();
         }
-        if matches!(envelope.message, Message::HeartbeatReply { .. })
-            && let Some(sent) = self.heartbeats.remove(&envelope.from)
+        if let Message::HeartbeatReply { read_seq } = envelope.message
+            && let Some(round_trips) = self.round_trips.get_mut(&envelope.from)
+            && let Some((took, distance)) =
+                round_trips.replied((envelope.term, read_seq), self.now.mono_us)
         {
-            let took = self.now.mono_us.saturating_sub(sent);
+            self.raft.set_distance(envelope.from, distance);
             actions.measured.round_trips_us.push((envelope.from, took));
         }
         // An append with corrupt frames is dropped here, before it reaches the log.

@@ -106,6 +106,38 @@ fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
     assert!(matches!(out.reads[..], [(7, ReadOutcome::At(Index(3)))]), "{:?}", out.reads);
 }
 
+#[test]
+fn a_late_read_index_serves_only_the_reads_that_preceded_its_request() {
+    let mut one = One::new(3, 1, &[1]);
+    one.hear(2, 1, heartbeat(0));
+    let sent = one.step(Input::Read { token: 7 }, &[]);
+    let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
+    one.step(Input::Read { token: 8 }, &[]);
+    let mut confirm_after_retries = |id| {
+        for _ in 1..Config::new(NodeId(1), 1).election_ticks {
+            one.step(Input::Tick, &[]);
+            one.hear(2, 1, heartbeat(0));
+        }
+        let reply = Message::ReadIndexReply { id, index: Some(Index(1)) };
+        one.host.step(received(2, 1, reply), &[], &mut Vec::new()).reads
+    };
+    assert!(confirm_after_retries(id.wrapping_sub(1)).is_empty());
+    assert!(confirm_after_retries(id.wrapping_add(1000)).is_empty());
+    assert!(matches!(confirm_after_retries(id)[..], [(7, ReadOutcome::At(_))]));
+    assert!(matches!(confirm_after_retries(id.wrapping_add(1))[..], [(8, ReadOutcome::At(_))]));
+}
+
+#[test]
+fn the_nearest_of_the_most_caught_up_voters_is_the_successor() {
+    let mut one = One::new(3, 1, &[]);
+    one.elect(3);
+    one.host.raft.set_distance(NodeId(3), 8);
+    one.hear(3, 2, accepted(1));
+    assert_eq!(one.host.raft.most_caught_up(), Some(NodeId(3)));
+    one.hear(2, 2, accepted(1));
+    assert_eq!(one.host.raft.most_caught_up(), Some(NodeId(2)));
+}
+
 /// Only the bytes of one proposal may go beyond the limit, and committed ones do not count.
 #[test]
 fn uncommitted_bytes_are_counted_exactly() {
