@@ -18,6 +18,7 @@
 
 mod alarms;
 pub mod auto_join;
+mod awaited;
 pub mod backup;
 mod catalog;
 mod command;
@@ -44,6 +45,7 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+pub use awaited::Awaited;
 pub use catalog::Catalog;
 pub use command::event::{ClusterEvent, EventKind};
 pub use command::query::{Found, Order, Query};

@@ -1,6 +1,7 @@
 //! Tests of the state machine without a log or a cluster.
 
 mod allowances;
+mod awaited;
 mod backup;
 mod bounded_work;
 mod catalog;

@@ -37,7 +37,7 @@ pub use db::prefetch::PREFETCH_KEYS;
 pub use db::scan::Scan;
 pub use db::snapshot::{PinnedCheckpoint, Receiver};
 pub use db::txn::{Pairs, Txn};
-pub use db::{Db, DbOptions, DbState, Published, Shrink, Snapshot, Steps, Tree};
+pub use db::{Db, DbOptions, DbState, NextWrite, Published, Shrink, Snapshot, Steps, Tree};
 pub use disk::Disk;
 pub use disk::heap::HeapPages;
 pub use disk::reserve::Reserve;

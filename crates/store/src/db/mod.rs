@@ -40,6 +40,7 @@ pub mod snapshot;
 mod steps;
 pub(crate) mod tree;
 pub(crate) mod txn;
+mod waiters;
 pub mod walk;
 
 use std::borrow::Cow;
@@ -74,6 +75,8 @@ pub use checkpoint::{CheckpointDone, CheckpointJob};
 pub use meta::DbState;
 pub use page::{KEY_MAX, VALUE_MAX};
 pub use steps::Steps;
+pub use waiters::NextWrite;
+use waiters::{KeyHash, Waiters};
 
 /// The trees of a database. Their number is fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -207,6 +210,7 @@ pub struct Published {
     newest: Arc<ArcSwap<Snapshot>>,
     withheld: Arc<AtomicBool>,
     written_pages: Arc<AtomicU64>,
+    waiters: Waiters,
 }
 
 impl Published {
@@ -218,7 +222,9 @@ impl Published {
 
     /// Marks the state as incomplete while it is rebuilt. Reads must not be served from it.
     pub fn withhold(&self, withheld: bool) {
-        self.withheld.store(withheld, Ordering::Release);
+        if self.withheld.swap(withheld, Ordering::AcqRel) != withheld {
+            self.waiters.wake_all();
+        }
     }
 
     /// Whether the state is incomplete, so that reads must not be served from it.
@@ -234,8 +240,25 @@ impl Published {
         self.written_pages.load(Ordering::Relaxed) * PAGE as u64
     }
 
+    /// Waits for a snapshot in which this key may differ from the newest one.
+    pub fn next_write(&self, tree: Tree, key: &[u8]) -> NextWrite {
+        self.waiters.add(KeyHash::of(tree, key))
+    }
+
+    /// Publishes a snapshot in which any key may have changed.
     pub(super) fn set(&self, snapshot: Arc<Snapshot>) {
         self.newest.store(snapshot);
+        self.waiters.wake_all();
+    }
+
+    /// Publishes the result of a batch.
+    fn advance(&self, snapshot: Arc<Snapshot>, written: &[KeyHash]) {
+        // A deferred deletion hides keys before it removes them.
+        if snapshot.state.deletions > 0 {
+            return self.set(snapshot);
+        }
+        self.newest.store(snapshot);
+        self.waiters.wake(written);
     }
 }
 
@@ -587,6 +610,7 @@ impl Db {
         space.keep(kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap)).collect());
         let current = Arc::new(Snapshot::at(&map, meta).with_page_counts(meta.pages));
         let published = Published {
+            waiters: Waiters::default(),
             newest: Arc::new(ArcSwap::new(Arc::clone(&current))),
             withheld: Arc::new(AtomicBool::new(false)),
             written_pages: Arc::new(AtomicU64::new(0)),

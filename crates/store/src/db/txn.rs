@@ -17,6 +17,7 @@ use super::prefetch::Locations;
 use super::scan::Cursor;
 use super::steps::{LONG_VALUE, Steps, WRITTEN_BYTES_PER_STEP};
 use super::tree::{self, DetachedValue, OldValue, PageBatch, TreeWriter};
+use super::waiters::KeyHash;
 use super::{Db, DbState, Snapshot, Tree};
 use crate::disk::map::PAGE;
 use crate::error::StoreError;
@@ -40,6 +41,8 @@ pub struct Txn<'a> {
     is_preview: bool,
     /// Puts and deletes in [`Tree::Kv`] since the last savepoint.
     changes: i64,
+    /// The keys that were written since the last savepoint, to wake their waiters.
+    written_keys: Vec<KeyHash>,
 }
 
 /// Keys and their values.
@@ -61,6 +64,7 @@ impl<'a> Txn<'a> {
             paid: BTreeSet::new(),
             is_preview: false,
             changes: 0,
+            written_keys: Vec::new(),
             db,
         }
     }
@@ -282,6 +286,7 @@ impl Txn<'_> {
         assert!(value.len() <= VALUE_MAX, "the caller checks values");
         self.written += Steps::SEEK + (value.len() / WRITTEN_BYTES_PER_STEP) as u64;
         self.changes += i64::from(tree == Tree::Kv);
+        self.written_keys.push(KeyHash::of(tree, key));
     }
 
     /// Returns whether the value was stored as a patch.
@@ -298,6 +303,7 @@ impl Txn<'_> {
     /// `Corrupt`, or `Full` when the address space is used up.
     pub fn delete(&mut self, tree: Tree, key: &[u8]) -> Result<bool, StoreError> {
         self.changes += i64::from(tree == Tree::Kv);
+        self.written_keys.push(KeyHash::of(tree, key));
         self.written += Steps::SEEK;
         self.change(tree, |work, root| work.delete(root, key))
     }
@@ -326,6 +332,7 @@ impl Txn<'_> {
         successor: Option<&[u8]>,
     ) -> Result<bool, StoreError> {
         assert!(!new_key.is_empty() && new_key.len() <= KEY_MAX, "the caller checks keys");
+        self.written_keys.extend([KeyHash::of(from, key), KeyHash::of(to, new_key)]);
         let mut moved: Option<DetachedValue> = None;
         let old = OldValue::Detach(&mut moved);
         if let Some(value) = successor {
@@ -389,6 +396,7 @@ impl Txn<'_> {
         self.batch.freed.clear();
         self.batch.locations = Locations::default();
         self.changes = 0;
+        self.written_keys.clear();
         (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
     }
 
@@ -440,7 +448,7 @@ impl Txn<'_> {
             db.withheld.push_back((last, withheld));
         }
         db.current = Arc::new(Snapshot { pin: db.map.pin(), roots: self.roots, state });
-        db.published.set(Arc::clone(&db.current));
+        db.published.advance(Arc::clone(&db.current), &self.written_keys);
         batch.pool.take(db.reclaim());
         Ok(())
     }
