@@ -16,7 +16,7 @@ use super::origin::ClusterId;
 use super::rejection::{NODE, head_refusal, is_proxy_outage, refusal};
 use super::token::Token;
 use super::transport::{Client, url_without_user};
-use api::headers::{IF_CLUSTER, UNLESS_CLUSTER};
+use api::headers::{CROWDED, IF_CLUSTER, UNLESS_CLUSTER};
 
 /// How much longer than the server the client waits. So the server times out first, and can report
 /// the outcome.
@@ -136,11 +136,20 @@ impl Client {
                 end += time_for(bytes.len());
             }
             answer.body = body.freeze();
+            // Another task returns the connection to the pool. The next request would open a new one
+            // if it came first.
+            tokio::task::yield_now().await;
         }
         if is_good || answer.headers.contains_key(NODE) {
             self.endpoints().record_response(node);
         }
         let error = (!is_good).then(|| self.error_of(call, url, &answer));
+        if error.as_ref().is_none_or(|it| it.problem().is_some() && !it.is_retryable()) {
+            self.endpoints().record_success();
+            if self.endpoints().pass_if_crowded(node, answer.headers.contains_key(CROWDED)) {
+                self.inner.pools.clear();
+            }
+        }
         // After `other-cluster`, another endpoint may still have the current cluster.
         if let Some(cluster) = &answer.cluster
             && !error.as_ref().is_some_and(|it| it.is(OTHER_CLUSTER))
@@ -176,7 +185,7 @@ impl Client {
     async fn request(&self, call: &Call, node: usize) -> Result<RequestBuilder, Error> {
         let settings = &self.inner.settings;
         let url = self.endpoints().url(node);
-        let http = self.inner.pools.get(settings)?;
+        let http = self.inner.pools.get(settings, self.endpoints())?;
         let mut request = http.request(call.method.clone(), format!("{url}{}", call.path));
         for (name, value) in &call.headers {
             // Names of locks and keys are escaped. An invalid value can only come from the caller.

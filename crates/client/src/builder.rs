@@ -24,6 +24,7 @@ pub struct Builder {
     pub(super) pause: Duration,
     pub(super) idle_timeout: Duration,
     pub(super) idempotency_keys: bool,
+    pub(super) avoids_crowded: bool,
     pub(super) max_connections: usize,
     pub(super) tls: TlsSettings,
     pub(super) token: Option<Token>,
@@ -52,6 +53,7 @@ impl Client {
             pause: Duration::from_millis(50),
             idle_timeout: Duration::from_secs(30),
             idempotency_keys: true,
+            avoids_crowded: true,
             max_connections: 64,
             tls: TlsSettings::default(),
             token: None,
@@ -148,6 +150,14 @@ impl Builder {
     #[must_use]
     pub fn max_connections(mut self, max_connections: usize) -> Self {
         self.max_connections = max_connections;
+        self
+    }
+
+    /// Keeps the client on the first endpoint that works, even if that node is near its connection
+    /// limit. By default, a new client then moves to the next endpoint.
+    #[must_use]
+    pub fn allow_crowded_nodes(mut self) -> Self {
+        self.avoids_crowded = false;
         self
     }
 

@@ -3,27 +3,36 @@
 //! A node's number grows with each switch, and selects an endpoint modulo their count. Requests that
 //! fail together thus cause only one switch.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use tokio::sync::watch;
+
+/// How often consecutive timeouts double [`Endpoints::backoff`].
+const DOUBLINGS_MAX: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Endpoints {
     all: Vec<Endpoint>,
     current: AtomicUsize,
+    /// A node has had room for this client. Stale reads could go back if it moved again.
+    is_settled: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Endpoint {
     url: String,
     has_worked: AtomicBool,
+    was_crowded: AtomicBool,
+    /// Its timeouts since the last success at any endpoint.
+    timeouts: AtomicU32,
     hangs: watch::Sender<()>,
 }
 
 impl Endpoints {
-    pub(super) fn new(urls: &[String]) -> Self {
+    pub(super) fn new(urls: &[String], avoids_crowded: bool) -> Self {
         let all = urls.iter().map(|url| Endpoint { url: url.clone(), ..Endpoint::default() });
-        Self { all: all.collect(), current: AtomicUsize::new(0) }
+        let is_settled = AtomicBool::new(!avoids_crowded || urls.len() == 1);
+        Self { all: all.collect(), current: AtomicUsize::new(0), is_settled }
     }
 
     fn get(&self, node: usize) -> &Endpoint {
@@ -43,10 +52,32 @@ impl Endpoints {
     }
 
     /// Makes the next node the current one, after this node has failed.
-    pub(super) fn switch_from(&self, node: usize) {
+    /// Returns `false` if another task has switched already.
+    pub(super) fn switch_from(&self, node: usize) -> bool {
         let next = node.wrapping_add(1);
-        // If this fails, another task has switched already.
-        let _ = self.current.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed);
+        self.current.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+
+    /// Moves a new client past a crowded node, at most once around the list. Returns whether it did.
+    pub(super) fn pass_if_crowded(&self, node: usize, is_crowded: bool) -> bool {
+        if self.is_settled.load(Ordering::Relaxed) || node != self.current() {
+            return false;
+        }
+        let moves = is_crowded && !self.get(node).was_crowded.load(Ordering::Relaxed);
+        self.is_settled.fetch_or(!moves, Ordering::Relaxed);
+        let has_moved = moves && self.switch_from(node);
+        self.get(node).was_crowded.fetch_or(has_moved, Ordering::Relaxed);
+        has_moved
+    }
+
+    /// The factor for the connect timeout at this endpoint. A node that is overloaded would otherwise
+    /// compute handshakes that always come too late.
+    pub(super) fn backoff(&self, node: usize) -> u32 {
+        1 << self.get(node).timeouts.load(Ordering::Relaxed).min(DOUBLINGS_MAX)
+    }
+
+    pub(super) fn record_success(&self) {
+        self.all.iter().for_each(|endpoint| endpoint.timeouts.store(0, Ordering::Relaxed));
     }
 
     /// Whether mmapd has ever responded at this endpoint, which proves that its URL is correct.
@@ -60,8 +91,10 @@ impl Endpoints {
 
     /// Makes requests and watches leave a node that has timed out, if there is another one.
     pub(super) fn record_hang(&self, node: usize) {
+        if self.switch_from(node) {
+            self.get(node).timeouts.fetch_add(1, Ordering::Relaxed);
+        }
         if self.count() > 1 {
-            self.switch_from(node);
             self.get(node).hangs.send_replace(());
         }
     }
@@ -69,5 +102,44 @@ impl Endpoints {
     /// Changes at each later [`Self::record_hang`] of this endpoint.
     pub(super) fn hangs(&self, node: usize) -> watch::Receiver<()> {
         self.get(node).hangs.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn three(avoids_crowded: bool) -> Endpoints {
+        Endpoints::new(&["a", "b", "c"].map(String::from), avoids_crowded)
+    }
+
+    /// The endpoints that are used after each of these responses.
+    fn moves(endpoints: &Endpoints, are_crowded: &[bool]) -> String {
+        let respond = |is_crowded: &bool| {
+            endpoints.pass_if_crowded(endpoints.current(), *is_crowded);
+            endpoints.url(endpoints.current())
+        };
+        are_crowded.iter().map(respond).collect()
+    }
+
+    #[test]
+    fn only_a_new_client_passes_crowded_nodes_and_only_once() {
+        assert_eq!(moves(&three(true), &[true; 5]), "bcaaa");
+        assert_eq!(moves(&three(true), &[true, false, true]), "bbb");
+        assert_eq!(moves(&three(false), &[true]), "a");
+    }
+
+    #[test]
+    fn the_backoff_doubles_with_each_round_of_timeouts_until_a_success() {
+        let endpoints = three(true);
+        let time_out_twice = |node| {
+            let backoff = endpoints.backoff(node);
+            (0..2).for_each(|_| endpoints.record_hang(node));
+            backoff
+        };
+        let backoffs: Vec<_> = (0..13).map(time_out_twice).collect();
+        assert_eq!(backoffs, [1, 1, 1, 2, 2, 2, 4, 4, 4, 8, 8, 8, 8]);
+        endpoints.record_success();
+        assert_eq!(endpoints.backoff(13), 1);
     }
 }

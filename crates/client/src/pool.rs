@@ -2,7 +2,8 @@
 //!
 //! A connection is driven by the runtime that opened it, so a request from another runtime would hang
 //! while that one is idle. A pool is replaced when a TLS file changes, because open connections and
-//! resumed TLS sessions would keep the old certificate.
+//! resumed TLS sessions would keep the old certificate. It is also replaced when the client moves to
+//! a node that needs another connect timeout.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -13,13 +14,14 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
 use super::builder::Builder;
+use super::endpoints::Endpoints;
 use super::error::Error;
 use super::names::Names;
 use super::task::locked;
 use super::tls::TlsFiles;
 
 /// An unreachable node must fail fast, even if the client's timeouts are long.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Pools(Mutex<HashMap<Id, Pool>>);
@@ -28,17 +30,29 @@ pub(super) struct Pools(Mutex<HashMap<Id, Pool>>);
 struct Pool {
     http: reqwest::Client,
     files: TlsFiles,
+    connect_timeout: Duration,
+    /// The current node at its last use.
+    node: usize,
     /// Closed when the runtime has stopped.
     runtime: oneshot::Sender<()>,
 }
 
 impl Pools {
     /// The pool for the current runtime and the current TLS files.
-    pub(super) fn get(&self, settings: &Builder) -> Result<reqwest::Client, Error> {
+    pub(super) fn get(
+        &self,
+        settings: &Builder,
+        endpoints: &Endpoints,
+    ) -> Result<reqwest::Client, Error> {
         let id = Handle::current().id();
         let mut pools = locked(&self.0);
         let files = settings.tls.files();
-        if let Some(pool) = pools.get(&id).filter(|pool| pool.files == files) {
+        let node = endpoints.current();
+        let connect_timeout = settings.timeout.min(CONNECT_TIMEOUT * endpoints.backoff(node));
+        if let Some(pool) = pools.get_mut(&id).filter(|pool| pool.files == files)
+            && (pool.node == node || pool.connect_timeout == connect_timeout)
+        {
+            pool.node = node;
             return Ok(pool.http.clone());
         }
         let http = reqwest::Client::builder()
@@ -47,13 +61,18 @@ impl Pools {
             .https_only(settings.tls.pin.is_some())
             .redirect(Policy::none())
             .dns_resolver(Arc::new(Names::shared()))
-            .connect_timeout(settings.timeout.min(CONNECT_TIMEOUT_MAX))
+            .connect_timeout(connect_timeout)
             .build()
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let (runtime, pool_dropped) = oneshot::channel();
         tokio::spawn(pool_dropped);
         pools.retain(|_, pool| !pool.runtime.is_closed());
-        pools.insert(id, Pool { http: http.clone(), files, runtime });
+        pools.insert(id, Pool { http: http.clone(), files, connect_timeout, node, runtime });
         Ok(http)
+    }
+
+    /// Closes all connections once their requests have ended.
+    pub(super) fn clear(&self) {
+        locked(&self.0).clear();
     }
 }

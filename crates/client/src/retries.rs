@@ -14,6 +14,8 @@ use super::transport::Client;
 
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Times the backoff factor, the longest pause before an endpoint that has timed out is tried again.
+const TIMEOUT_PAUSE: Duration = Duration::from_millis(250);
 
 /// 64 random bits, from the standard library's seeds for hash maps.
 fn random() -> u64 {
@@ -27,9 +29,9 @@ pub(super) fn random_key() -> String {
 }
 
 /// Scales a pause by a random factor between 0.5 and 1.
-fn jittered(pause: Duration) -> Duration {
+pub(super) fn jittered(pause: Duration) -> Duration {
     let parts = u32::try_from(512 + random() % 513).unwrap_or(1024);
-    pause * parts / 1024
+    pause.saturating_mul(parts) / 1024
 }
 
 /// Runs `work`, at most until `limit`.
@@ -122,18 +124,27 @@ impl<'a> Retries<'a> {
             if rest > Duration::ZERO {
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            if Instant::now() + rest >= end.min(self.limit.unwrap_or(end)) {
+            let left = end.min(self.limit.unwrap_or(end)) - Instant::now();
+            if rest >= left {
                 break error;
             }
             if let Some(notify) = settings.on_no_leader.filter(|_| !leaderless.is_empty()) {
                 notify(start.elapsed());
             }
-            tokio::time::sleep(rest).await;
+            tokio::time::sleep(rest.max(self.pause_after_timeouts().min(left / 2))).await;
         };
         // Without a quorum, a surviving node explains the failure better than a dead or hung one.
         let has_no_response = matches!(last, Error::Unreachable(_) | Error::Broken(_));
         let survivor = leaderless.into_values().next().filter(|_| has_no_response);
         Err(keep_unknown_outcome(survivor.unwrap_or(last), self.unknown))
+    }
+
+    /// A renewal gets no such pause, because its attempts already use up the lease's remaining time.
+    fn pause_after_timeouts(&self) -> Duration {
+        let endpoints = self.client.endpoints();
+        let backoff = endpoints.backoff(endpoints.current());
+        let is_renewal = self.call.urgent && self.call.kind == Kind::Repeatable;
+        if backoff == 1 || is_renewal { Duration::ZERO } else { jittered(TIMEOUT_PAUSE * backoff) }
     }
 
     fn may_retry(&self, error: &Error) -> bool {

@@ -52,7 +52,7 @@ impl Client {
             pools: Pools::default(),
             queue: RequestQueue::new(settings.max_connections),
             sessions: Sessions::default(),
-            endpoints: Endpoints::new(&settings.endpoints),
+            endpoints: Endpoints::new(&settings.endpoints, settings.avoids_crowded),
             clusters: Arc::default(),
             releases: Releases::default(),
             settings,

@@ -12,14 +12,15 @@ use bytes::BytesMut;
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::body::Body;
 use super::call::{Answer, Call, Kind};
-use super::clock;
 use super::error::{Error, OTHER_CLUSTER};
 use super::grace::Grace;
 use super::history::Change;
 use super::origin::{ClusterId, Use};
+use super::retries::jittered;
 use super::task::Task;
 use super::transport::Client;
 use super::types::{Entry, bytes_of, value_of};
@@ -183,7 +184,7 @@ pub struct Watch {
 /// The result of a linearizable read of the store's revision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
-    /// When the read began, by [`clock::now`].
+    /// When the read began, by [`crate::clock::now`].
     pub(super) asked: Duration,
     /// The watch's revision at that time.
     pub(super) position: u64,
@@ -215,16 +216,19 @@ struct Stream {
     node: usize,
     hangs: watch::Receiver<()>,
     probing: Option<Task<Probe>>,
-    /// When the connection was opened or last probed, by [`clock::now`].
-    probed: Duration,
+    next_probe: Instant,
 }
 
 /// After this many connections in a row without a message, the watch fails.
 const FAILURES_MAX: u32 = 20;
 /// The reconnect delay grows by this much with each consecutive failure after the first.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The most probes within the client's idle timeout.
-const PROBES: u32 = 6;
+
+/// The interval is random and independent of messages, so that one write does not make all of its
+/// watches probe at once.
+fn next_probe(client: &Client) -> Instant {
+    Instant::now() + jittered(client.idle_timeout() / 3)
+}
 
 impl Watch {
     /// The revision up to which all changes were returned.
@@ -267,19 +271,9 @@ impl Watch {
                 return Ok(None);
             }
             self.failures = 0;
-            let waited = clock::now().saturating_sub(stream.probed);
-            if stream.probing.is_none() && waited >= self.client.idle_timeout() / PROBES {
-                let position = self.after.unwrap_or_default();
-                stream.probing = Some(Task::spawn(probe(
-                    self.client.clone(),
-                    stream.node,
-                    position,
-                    self.origin.clone(),
-                )));
-                stream.probed = clock::now();
-            }
             return self.take(&message);
         }
+        let is_probing = stream.probing.is_some();
         tokio::select! {
             biased;
             probe = Task::finish(&mut stream.probing) => {
@@ -293,6 +287,12 @@ impl Watch {
                 }
             }
             _ = stream.hangs.changed() => self.fallback = self.stream.take(),
+            () = sleep_until(stream.next_probe), if !is_probing => {
+                let position = self.after.unwrap_or_default();
+                let probe = probe(self.client.clone(), stream.node, position, self.origin.clone());
+                stream.probing = Some(Task::spawn(probe));
+                stream.next_probe = next_probe(&self.client);
+            }
             bytes = stream.body.next() => match bytes {
                 Ok(Some(bytes)) => stream.parser.push(&bytes),
                 // The stream ended, failed, or was idle for too long.
@@ -354,7 +354,7 @@ impl Watch {
             node,
             hangs,
             probing: None,
-            probed: clock::now(),
+            next_probe: next_probe(&self.client),
         });
         Ok(())
     }

@@ -216,6 +216,7 @@ impl Common {
         // With a single node there is no other one to try, so wait as long as possible.
         let response_timeout = if nodes.len() == 1 { self.timeout() } else { Duration::ZERO };
         let builder = Client::builder(nodes)
+            .allow_crowded_nodes()
             .deadline(self.timeout())
             .timeout(attempt)
             .response_timeout(response_timeout);
