@@ -41,6 +41,8 @@ pub use messages::{
 };
 pub use open::{OpenOptions, Parts, membership_of, node_ids, open, refuse_newer};
 pub use processes::{MemberRecord, Process, ProcessTable, Refusal, Verdict};
-pub use renewals::{PlainRenewal, RENEWALS_MAX, RenewalBatch, RenewalQueue, RenewalStep};
+pub use renewals::{
+    PlainRenewal, RENEWALS_MAX, RenewalAuthority, RenewalBatch, RenewalQueue, RenewalStep,
+};
 pub use retries::{Attempt, PendingWrite, Reauthorize, WriteStep, proven_rules};
 pub use write::{Unavailable, WriteError, WriteReceipt, WriteResult};

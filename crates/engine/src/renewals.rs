@@ -93,9 +93,15 @@ pub enum RenewalStep {
 }
 
 /// A request that only renews leases, so that it can share an entry with others.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PlainRenewal {
-    ids: Vec<u64>,
+    pub ids: Vec<u64>,
+    pub authority: RenewalAuthority,
+}
+
+/// All that decides whether a request may renew a lease. Requests that agree in it can be merged.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct RenewalAuthority {
     /// See [`Request::lease_scope`].
     scope: Option<Bytes>,
     accounts_version: Option<u64>,
@@ -108,11 +114,11 @@ impl PlainRenewal {
         else {
             return None;
         };
-        Some(Self {
-            ids: ids.clone(),
+        let authority = RenewalAuthority {
             scope: request.lease_scope().cloned(),
             accounts_version: request.accounts_version,
-        })
+        };
+        Some(Self { ids: ids.clone(), authority })
     }
 
     /// A shared entry names no caller, so the owner and the accounts are checked here instead of in
@@ -126,7 +132,7 @@ impl PlainRenewal {
         if let Some(rejection) = self.outdated(local) {
             return RenewalStep::Respond(rejection);
         }
-        let scope = self.scope.as_ref();
+        let scope = self.authority.scope.as_ref();
         let own = |id: &u64| if local.is_foreign(*id, scope) { NO_LEASE } else { *id };
         RenewalStep::Batch(self.ids.iter().map(own).collect())
     }
@@ -140,7 +146,7 @@ impl PlainRenewal {
 
     /// The rejection if the accounts in `view` are newer than those that authorized the renewal.
     fn outdated(&self, view: &View) -> Option<Applied> {
-        let authorized = self.accounts_version?;
+        let authorized = self.authority.accounts_version?;
         let version = view.catalog_version(Table::Accounts).unwrap_or(u64::MAX);
         (version > authorized).then_some(Applied::AccountsChanged { version })
     }

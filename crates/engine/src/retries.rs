@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
-use crate::renewals::PlainRenewal;
+use crate::renewals::{PlainRenewal, RenewalBatch};
 use crate::write::{WriteError, WriteReceipt, WriteResult};
 use raft::types::{NodeId, Rules};
-use state::{Applied, Request, View};
+use state::{Applied, Command, Request, View};
 
 /// The result of one attempt, and the state that the leader had after it.
 pub type Attempt = WriteResult<(Applied, WriteReceipt)>;
@@ -46,11 +46,12 @@ pub enum WriteStep {
 }
 
 /// A write that has no response yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PendingWrite {
     payload: Bytes,
     renewal: Option<PlainRenewal>,
     grows: bool,
+    is_urgent: bool,
     /// An earlier attempt may have succeeded.
     is_uncertain: bool,
 }
@@ -70,9 +71,21 @@ impl PendingWrite {
         Some(Self::of(&Request::decode(&payload)?, payload))
     }
 
+    /// This renewal for the leases of a batch, whose requests must have the same authority.
+    #[must_use]
+    pub fn renewing(&self, batch: &RenewalBatch) -> Self {
+        let own = Request::decode(&self.payload).expect("a payload that this node has encoded");
+        let request = Request { command: batch.command(), ..own };
+        Self::of(&request, request.encode())
+    }
+
     fn of(request: &Request, payload: Bytes) -> Self {
         let renewal = PlainRenewal::of(request);
-        Self { payload, renewal, grows: request.command.grows(), is_uncertain: false }
+        let is_urgent = matches!(
+            request.command,
+            Command::KeepAlive { .. } | Command::Unlock { .. } | Command::Revoke { .. }
+        );
+        Self { payload, renewal, grows: request.command.grows(), is_urgent, is_uncertain: false }
     }
 
     #[inline]
@@ -89,6 +102,12 @@ impl PendingWrite {
     #[inline]
     pub fn grows(&self) -> bool {
         self.grows
+    }
+
+    /// Whether it renews or releases a lease or lock, and so must not wait behind other writes.
+    #[inline]
+    pub fn is_urgent(&self) -> bool {
+        self.is_urgent
     }
 
     /// The step after node `us` has proposed the write to itself.
@@ -160,7 +179,7 @@ impl PendingWrite {
 
 #[cfg(test)]
 mod tests {
-    use state::{Command, Idempotency, RULES};
+    use state::{Idempotency, RULES};
 
     use super::*;
 
@@ -209,6 +228,27 @@ mod tests {
         assert!(write.abandons_forward(LEADER, Some(US)));
         assert!(!write.abandons_forward(LEADER, Some(LEADER)));
         assert!(!write.abandons_forward(LEADER, None));
+    }
+
+    #[test]
+    fn merged_renewals_keep_their_authority() {
+        let of = |owner: &'static str, version| {
+            pending(Request {
+                owner: Some(owner.into()),
+                accounts_version: Some(version),
+                ..renewal()
+            })
+        };
+        let authority = |write: PendingWrite| write.renewal.unwrap().authority;
+        let mut batch = RenewalBatch::default();
+        batch.add(&[9, 7]);
+        let merged = PendingWrite::forwarded(of("a", 3).renewing(&batch).payload).unwrap();
+        assert_eq!(merged.renewal().unwrap().ids, [7, 9]);
+        let merged = authority(merged);
+        assert_eq!(
+            [of("a", 3), of("b", 3), of("a", 4)].map(|it| authority(it) == merged),
+            [true, false, false]
+        );
     }
 
     #[test]

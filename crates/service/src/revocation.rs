@@ -56,7 +56,9 @@ impl RequestContext {
                 // That check needs a read, so the client has to retry.
                 && (has_checked_leases || !lease_access::needs_check(self, request))
         };
-        let outcome = self.handle.propose_authorized(request, timeout, &reauthorize).await?;
+        let caller = self.origin.tenant.id().0;
+        let outcome =
+            self.handle.propose_authorized(request, caller, timeout, &reauthorize).await?;
         if let (Applied::AccountsChanged { .. }, _) = outcome {
             return Err(rejection.into_inner().unwrap_or(ApiError::AccountsBehind));
         }

@@ -61,6 +61,7 @@ use telemetry::metrics::Metrics;
 
 use credentials::Credentials;
 use handle::Shared;
+use handle::forwarding::ForwardedRenewals;
 use handle::read_batches::ReadBatches;
 use handle::renewals::Renewals;
 use handle::snapshot_receiver::SnapshotReceiver;
@@ -164,6 +165,7 @@ impl Node {
             core.hold_upgrade(state::PREVIOUS_RULES);
             log_hold(core.holds_upgrade());
         }
+        let (leader_sender, leader) = sync::watch::channel(core.raft().leader());
         let (unavailable_sender, unavailable) = sync::watch::channel(None);
         let (status_sender, status) = sync::watch::channel(Arc::default());
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
@@ -200,6 +202,7 @@ impl Node {
                 duplicates: std::sync::Mutex::default(),
                 inbox: inbox.clone(),
                 status,
+                leader,
                 term: Arc::default(),
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
@@ -229,6 +232,7 @@ impl Node {
                 changes,
                 time_ms: core.time_ms(),
                 read_batches: ReadBatches::default(),
+                forwarded_renewals: ForwardedRenewals::default(),
                 renewals: Renewals::default(),
                 accounts: Arc::clone(&accounts),
             }),
@@ -251,6 +255,7 @@ impl Node {
             // Half of the machine's or container's memory, if the limit is automatic.
             preload_max: config.available_memory() / 4 * 3,
             status: status_sender,
+            leader: leader_sender,
             term: Arc::clone(&handle.shared.term),
             is_initialized: Arc::clone(&handle.shared.is_initialized),
             unavailable: unavailable_sender,

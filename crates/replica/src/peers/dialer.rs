@@ -1,13 +1,14 @@
 //! HTTP clients with the credentials of a node, each with a pool of connections.
 
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::{ConnectFailure, Names};
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
+use super::window::Window;
 use crate::platform::with_user_timeout;
 use credentials::Credentials;
 use credentials::auth::SharedAuthStore;
@@ -29,6 +30,8 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pool is dropped at most this often, so that an overloaded peer does not get a handshake for
 /// each request.
 const POOL_LIFE_MIN: Duration = Duration::from_secs(1);
+/// For how long a response shows that the pool works.
+const RECENT_RESPONSE: Duration = Duration::from_secs(1);
 
 /// The settings of connections between nodes.
 pub(super) fn builder() -> reqwest::ClientBuilder {
@@ -64,6 +67,8 @@ pub(super) struct Dialer {
     cached: Arc<Mutex<CachedClient>>,
     access: SharedAuthStore,
     pub(super) certificates: Tls,
+    /// They restart whenever the pool is dropped.
+    windows: Arc<[Arc<Window>]>,
 }
 
 /// An HTTP client, and the certificates that it uses.
@@ -72,6 +77,7 @@ struct CachedClient {
     client: reqwest::Client,
     identity: Option<Arc<TlsIdentity>>,
     made_at: Instant,
+    responded_at: Option<Instant>,
 }
 
 impl CachedClient {
@@ -79,7 +85,7 @@ impl CachedClient {
         let (config, https_only) = tls_of(identity.as_deref());
         let client = builder().tls_backend_preconfigured(config).https_only(https_only);
         let client = client.build()?;
-        Ok(Self { client, identity, made_at: Instant::now() })
+        Ok(Self { client, identity, made_at: Instant::now(), responded_at: None })
     }
 }
 
@@ -87,16 +93,34 @@ impl Dialer {
     pub(super) fn new(credentials: &Credentials) -> Result<Self, reqwest::Error> {
         let certificates = credentials.certificates.clone();
         let cached = Arc::new(Mutex::new(CachedClient::new(certificates.now())?));
-        Ok(Self { cached, access: credentials.access.clone(), certificates })
+        Ok(Self {
+            cached,
+            access: credentials.access.clone(),
+            certificates,
+            windows: Arc::default(),
+        })
+    }
+
+    pub(super) fn with_windows(self, windows: &[Arc<Window>]) -> Self {
+        Self { windows: windows.into(), ..self }
+    }
+
+    fn cached(&self) -> MutexGuard<'_, CachedClient> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn replace_pool(&self, cached: &mut CachedClient, new: CachedClient) {
+        *cached = new;
+        self.windows.iter().for_each(Window::restart);
     }
 
     /// The client with the current certificates.
     fn client(&self) -> reqwest::Client {
         let now = self.certificates.now();
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached();
         if !is_same(cached.identity.as_ref(), now.as_ref()) {
             match CachedClient::new(now) {
-                Ok(new) => *cached = new,
+                Ok(new) => self.replace_pool(&mut cached, new),
                 Err(error) => {
                     telemetry::log!(ERROR, %error, "the previous certificates stay in use")
                 }
@@ -115,11 +139,11 @@ impl Dialer {
     /// Drops the pool, so that later requests reconnect and resolve the host again. Requests in
     /// flight are unaffected.
     pub(super) fn forget_connections(&self) {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached();
         if cached.made_at.elapsed() >= POOL_LIFE_MIN
             && let Ok(new) = CachedClient::new(cached.identity.clone())
         {
-            *cached = new;
+            self.replace_pool(&mut cached, new);
         }
     }
 
@@ -144,19 +168,27 @@ impl Dialer {
     }
 
     /// Sends a request of this dialer. Drops the pool unless the node `to` responds, because its
-    /// other connections may lead to the same wrong node, or hang as well.
+    /// other connections may lead to the same wrong node, or hang as well. A timeout is excused while
+    /// other responses arrive.
     pub(super) async fn send(
         &self,
         to: NodeId,
         request: RequestBuilder,
     ) -> reqwest::Result<Response> {
+        let sent_at = Instant::now();
         let response = request.send().await;
         let is_from_peer = response.as_ref().is_ok_and(|response| {
             let node = response.headers().get("mmapd-node").and_then(|id| id.to_str().ok());
             response.status() != StatusCode::MISDIRECTED_REQUEST
                 && node.is_none_or(|id| id.parse() == Ok(to.0))
         });
-        if !is_from_peer {
+        let is_excused = |error: &reqwest::Error| {
+            let is_recent = |at: Instant| at > sent_at && at.elapsed() < RECENT_RESPONSE;
+            error.is_timeout() && self.cached().responded_at.is_some_and(is_recent)
+        };
+        if is_from_peer {
+            self.cached().responded_at = Some(Instant::now());
+        } else if !response.as_ref().is_err_and(is_excused) {
             self.forget_connections();
         }
         response

@@ -4,13 +4,17 @@
 //! leader rejects it, and the forwarding node decides whether to retry.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use reqwest::RequestBuilder;
 use serde::Deserialize;
+use tokio::sync::oneshot;
 
-use super::Dialer;
+use super::window::Slot;
+use super::{Peer, Peers};
+use crate::tasks;
 use engine::{Attempt, WriteError, decode_reply};
 use raft::types::NodeId;
 use telemetry::logs::Trace;
@@ -19,6 +23,10 @@ use wire::Address;
 /// The size of the header: cluster id, receiver, and the time that the sender will wait in
 /// milliseconds.
 const HEADER: usize = 16 + 8 + 8;
+/// How long after a command's timeout its connection still waits for the leader's reply.
+const REPLY_MARGIN: Duration = Duration::from_secs(1);
+/// A longer command ends with its request, which is charged for its memory.
+const DETACHED_MAX: usize = 32 << 10;
 
 /// Why there is no response from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,26 +70,59 @@ impl Relayed {
     }
 }
 
-pub(super) async fn forward(
-    client: &Dialer,
+/// Allows one command to be sent to a leader.
+#[expect(missing_debug_implementations, reason = "it holds the queues of a peer")]
+pub struct ForwardPermit {
     us: Address,
     leader: NodeId,
-    url: &str,
-    command: Bytes,
-    timeout: Duration,
-    trace: Option<&Trace>,
-) -> Attempt {
-    let body = addressed(us, leader, timeout, &command);
-    let url = format!("{url}/v1/raft/propose");
-    let request = client.post(url).timeout(timeout).body(body);
-    let response = client.send(leader, with_trace(request, trace)).await;
-    let response = response.map_err(RelayError::from)?;
-    let is_refusal = !response.status().is_success();
-    let answer = response.bytes().await.map_err(|_| RelayError::Lost)?;
-    match is_refusal {
-        true if says_not_applied(&answer) => Err(RelayError::NotSent.into()),
-        true => Err(RelayError::Lost.into()),
-        false => decode_reply(answer).ok_or(RelayError::Lost)?,
+    peer: Arc<Peer>,
+    _slot: Slot,
+}
+
+impl Peers {
+    /// Waits for the turn of `caller`. `None`: the leader's address is unknown.
+    pub async fn forward_permit(
+        &self,
+        leader: NodeId,
+        caller: u64,
+        is_urgent: bool,
+    ) -> Option<ForwardPermit> {
+        let peer = self.peer(leader)?;
+        let _slot = peer.link.windows[usize::from(is_urgent)].join(caller).await.ok()?;
+        Some(ForwardPermit { us: self.inner.us, leader, peer, _slot })
+    }
+}
+
+impl ForwardPermit {
+    /// Sends the command, and returns its result. A leader that could not be reached counts as
+    /// `NotLeader`, because a retry is safe.
+    ///
+    /// Cancelling an HTTP/1.1 request closes its connection. So the request runs in a task that
+    /// outlives this future.
+    pub async fn send(self, command: &[u8], timeout: Duration, trace: Option<&Trace>) -> Attempt {
+        let request = self.peer.link.requests.post(format!("{}/v1/raft/propose", self.peer.url));
+        let body = addressed(self.us, self.leader, timeout, command);
+        let request = with_trace(request, trace).body(body);
+        if command.len() > DETACHED_MAX {
+            return Box::pin(self.exchange(request.timeout(timeout))).await;
+        }
+        let (sender, reply) = oneshot::channel();
+        let request = request.timeout(timeout + REPLY_MARGIN);
+        tasks::spawn(async move { drop(sender.send(self.exchange(request).await)) });
+        let reply = tokio::time::timeout(timeout, reply).await;
+        reply.ok().and_then(Result::ok).ok_or(RelayError::Lost)?
+    }
+
+    async fn exchange(self, request: RequestBuilder) -> Attempt {
+        let response = self.peer.link.requests.send(self.leader, request).await;
+        let response = response.map_err(RelayError::from)?;
+        let is_refusal = !response.status().is_success();
+        let answer = response.bytes().await.map_err(|_| RelayError::Lost)?;
+        match is_refusal {
+            true if says_not_applied(&answer) => Err(RelayError::NotSent.into()),
+            true => Err(RelayError::Lost.into()),
+            false => decode_reply(answer).ok_or(RelayError::Lost)?,
+        }
     }
 }
 

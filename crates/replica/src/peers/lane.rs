@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use super::connection::Connection;
 use super::dialer::{Dialer, describe};
 use super::process::refusal_in;
+use super::window::Window;
 use super::{Channel, Lost, PacketParts};
 use crate::repoll::SharedTask;
 use raft::types::NodeId;
@@ -75,6 +76,8 @@ pub(super) struct Link {
     peer: NodeId,
     /// For requests on behalf of clients.
     pub(super) requests: Dialer,
+    /// For forwarded commands: the ordinary ones, and the urgent ones.
+    pub(super) windows: [Arc<Window>; 2],
     /// A separate pool for election messages. A connection is driven by the runtime that opened it,
     /// and the client runtime could delay them.
     votes: Dialer,
@@ -83,10 +86,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(peer: NodeId, client: &Dialer) -> Self {
+    pub(super) fn new(peer: NodeId, client: &Dialer, window_max: u32) -> Self {
+        let windows = [window_max; 2].map(Window::new);
         Self {
             peer,
-            requests: client.separate(),
+            requests: client.separate().with_windows(&windows),
+            windows,
             votes: client.separate(),
             errors: Mutex::default(),
         }

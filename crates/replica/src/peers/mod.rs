@@ -28,6 +28,7 @@ mod lost_keys;
 mod probe;
 mod process;
 mod snapshot;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -40,7 +41,7 @@ use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient, JoinOutcome};
 pub use engine::{Channel, TransferError, WriteReceipt};
-pub use forward::{RelayError, Relayed, decode_forwarded};
+pub use forward::{ForwardPermit, RelayError, Relayed, decode_forwarded};
 pub use handover::{decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
@@ -51,11 +52,10 @@ use crate::repoll::SharedTask;
 use crate::tasks;
 use credentials::Credentials;
 use dialer::Dialer;
-use engine::{Process, Refusal, WriteResult};
+use engine::{Process, Refusal};
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use settings::Config;
-use state::Applied;
 use store::PinnedCheckpoint;
 use telemetry::logs::Trace;
 use telemetry::metrics::VERSION;
@@ -100,6 +100,8 @@ struct Inner {
     introduction: HeaderMap,
     /// Each peer gets pools of its own with these credentials.
     client: Dialer,
+    /// The largest window of forwarded commands.
+    window_max: u32,
     lost: Arc<dyn Lost>,
     runtime: tokio::runtime::Handle,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -197,15 +199,26 @@ impl Peers {
         let client = Dialer::new(credentials)?;
         let (peers, versions) = (RwLock::default(), RwLock::default());
         let listed = config.members().into_iter().map(|(id, url)| (NodeId(id), url)).collect();
-        let inner =
-            Inner { us, introduction, client, lost, runtime, peers, listed, unnumbered, versions };
+        let window_max = config.limits.connections / 10;
+        let inner = Inner {
+            us,
+            introduction,
+            client,
+            window_max,
+            lost,
+            runtime,
+            peers,
+            listed,
+            unnumbered,
+            versions,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Adds the peer `id`, or changes its address to `url`.
     pub fn add(&self, id: NodeId, url: &str) {
         let url = url.trim_end_matches('/').to_owned();
-        let link = Arc::new(lane::Link::new(id, &self.inner.client));
+        let link = Arc::new(lane::Link::new(id, &self.inner.client, self.inner.window_max));
         let (vote, vote_queue) = mpsc::channel(VOTE_QUEUE);
         let lane = lane::Lane {
             peer: id,
@@ -315,20 +328,6 @@ impl Peers {
             Some(url) => probe::is_refused(&url).await,
             None => false,
         }
-    }
-
-    /// Forwards a command to the leader, on behalf of a client's request, and returns its result.
-    /// A leader that could not be reached counts as `NotLeader`, because a retry is safe.
-    pub async fn forward(
-        &self,
-        leader: NodeId,
-        command: Bytes,
-        timeout: Duration,
-        trace: Option<&Trace>,
-    ) -> WriteResult<(Applied, WriteReceipt)> {
-        let peer = self.peer(leader).ok_or(RelayError::NotSent)?;
-        let (client, us) = (&peer.link.requests, self.inner.us);
-        forward::forward(client, us, leader, &peer.url, command, timeout, trace).await
     }
 
     /// Relays an operator's request to another node, at the same path, and returns the response.

@@ -59,7 +59,9 @@ impl Handle {
 
     /// Waits until the leader changes, or for a short while.
     pub async fn wait_for_leader_change(&self, deadline: Instant) {
-        wait_for_leader(&mut self.shared.status.clone(), deadline).await;
+        let mut leader = self.shared.leader.clone();
+        leader.mark_unchanged();
+        wait_for_leader(&mut leader, deadline).await;
     }
 
     /// Waits until the status reflects all acknowledged membership changes. The status can lag the
@@ -103,14 +105,15 @@ impl Handle {
     ) -> Result<bool, MembershipError> {
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
+        let mut leader = self.shared.leader.clone();
         let index = loop {
-            status.mark_unchanged();
+            leader.mark_unchanged();
             match self.change_once(change.clone(), author, deadline).await {
                 Ok(index) => break index,
                 Err(MembershipError::Unchanged) => return Ok(false),
                 // Both conditions are transient.
                 Err(MembershipError::Busy(_) | MembershipError::NotLeader(None))
-                    if wait_for_leader(&mut status, deadline).await => {}
+                    if wait_for_leader(&mut leader, deadline).await => {}
                 Err(why) => return Err(why),
             }
         };

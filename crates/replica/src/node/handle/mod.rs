@@ -4,6 +4,7 @@
 
 mod displaced;
 pub(super) mod duplicates;
+pub(super) mod forwarding;
 mod handover;
 mod leader_probe;
 mod maintenance;
@@ -44,6 +45,7 @@ use crate::peers::Peers;
 use duplicates::Duplicates;
 use engine::bootstrap::InitialMember;
 use engine::{AccountsMirror, Process, Refusal, Unavailable};
+use forwarding::ForwardedRenewals;
 use raft::types::NodeId;
 use read_batches::ReadBatches;
 use renewals::Renewals;
@@ -69,6 +71,8 @@ pub(super) struct Shared {
     pub(super) duplicates: Mutex<Duplicates>,
     pub(super) inbox: Inbox,
     pub(super) status: watch::Receiver<Arc<Status>>,
+    /// A copy of the status's leader, so that other changes do not wake the requests that wait for it.
+    pub(super) leader: watch::Receiver<Option<NodeId>>,
     /// A copy of the status's term, so that every response can include it without taking a lock.
     pub(super) term: Arc<AtomicU64>,
     /// See [`Handle::is_initialized`].
@@ -106,6 +110,7 @@ pub(super) struct Shared {
     /// The replicated clock in milliseconds.
     pub(super) time_ms: Arc<AtomicU64>,
     pub(super) read_batches: ReadBatches,
+    pub(super) forwarded_renewals: ForwardedRenewals,
     pub(super) renewals: Renewals,
     pub(super) accounts: Arc<AccountsMirror>,
 }
@@ -220,13 +225,11 @@ impl Handle {
     }
 }
 
-/// Waits until the leader changes, or for a short while. Returns `false` if the deadline has
-/// passed.
-async fn wait_for_leader(status: &mut watch::Receiver<Arc<Status>>, deadline: Instant) -> bool {
-    let leader = status.borrow().leader;
+/// Waits for a leader that the receiver has not seen, or for a short while. Returns `false` if the
+/// deadline has passed.
+async fn wait_for_leader(leader: &mut watch::Receiver<Option<NodeId>>, deadline: Instant) -> bool {
     let until = deadline.min(Instant::now() + LEADER_POLL);
-    let changed = status.wait_for(|status| status.leader != leader);
-    drop(timeout_at(until, changed).await);
+    drop(timeout_at(until, leader.changed()).await);
     Instant::now() < deadline
 }
 

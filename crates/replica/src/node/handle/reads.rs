@@ -11,8 +11,8 @@ use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::task::{Readable, Task};
 use engine::{Unavailable, WriteError, proven_rules};
 use raft::types::Rules;
-use state::View;
-use store::Frozen;
+use state::{Awaited, View};
+use store::{Frozen, NextWrite};
 
 /// How current a read must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,9 +74,9 @@ impl Handle {
             return self.local_view();
         }
         let deadline = Instant::now() + timeout;
-        let mut status = self.shared.status.clone();
+        let mut leader = self.shared.leader.clone();
         loop {
-            status.mark_unchanged();
+            leader.mark_unchanged();
             match timeout_at(deadline, self.confirm_read(consistency)).await {
                 Ok(Ok(Readable::Yes)) => {
                     let view = self.local_view()?;
@@ -88,13 +88,13 @@ impl Handle {
                 Ok(Ok(Readable::No)) => {}
                 Ok(Err(SubmitError::Full)) => return Err(ReadError::Overloaded),
                 Ok(Err(SubmitError::Stopped)) => return Err(ReadError::Draining),
-                Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
+                Err(_) if leader.borrow().is_none() => return Err(ReadError::NoLeader),
                 Err(_) => return Err(ReadError::TimedOut),
             }
             if let Some(why) = self.unavailable() {
                 return Err(ReadError::Unavailable(why));
             }
-            if !wait_for_leader(&mut status, deadline).await {
+            if !wait_for_leader(&mut leader, deadline).await {
                 return Err(ReadError::NoLeader);
             }
         }
@@ -156,6 +156,11 @@ impl Handle {
             }
         }
         true
+    }
+
+    /// Waits until `subject` may have changed. Other writes do not wake the caller.
+    pub fn next_write(&self, subject: Awaited<'_>) -> NextWrite {
+        subject.next_write(&self.shared.published)
     }
 
     /// Subscribes to the last applied index.

@@ -1,8 +1,6 @@
 //! Proposes commands: checks quota and disk space, and carries out the forwarding and the retries
 //! that [`PendingWrite`] decides on.
 
-use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +16,6 @@ use engine::{
     Attempt, PendingWrite, Reauthorize, Unavailable, WriteError, WriteReceipt, WriteResult,
     WriteStep, encode_reply,
 };
-use raft::types::NodeId;
 use state::{Applied, Request};
 
 /// Largest body of `POST /v1/raft/propose`: a command with the longest key and value.
@@ -49,18 +46,20 @@ impl Handle {
         request: impl Into<Request>,
         timeout: Duration,
     ) -> Result<(Applied, WriteReceipt), WriteError> {
-        self.propose_authorized(Box::new(request.into()), timeout, &|_| false).await
+        self.propose_authorized(Box::new(request.into()), 0, timeout, &|_| false).await
     }
 
     /// Like [`Handle::propose_with_position`]. If the accounts have changed since the request was
     /// authorized, waits for them, and retries if `reauthorize` allows it. The request is boxed, because
-    /// each nested future would otherwise have room for a copy.
+    /// each nested future would otherwise have room for a copy. On a follower, the writes of different
+    /// values of `caller` take turns.
     ///
     /// # Errors
     /// As [`Handle::propose`].
     pub async fn propose_authorized(
         &self,
         mut request: Box<Request>,
+        caller: u64,
         timeout: Duration,
         reauthorize: Reauthorize<'_>,
     ) -> Attempt {
@@ -71,27 +70,28 @@ impl Handle {
         request.wall_ms = wall_ms();
         let rules = self.rules_for(request.metadata_rules(), timeout).await?;
         let mut write = PendingWrite::new(request, rules);
-        let outcome = self.propose_until(&mut write, reauthorize, deadline).await;
+        let outcome = self.propose_until(&mut write, caller, reauthorize, deadline).await;
         outcome.map_err(|error| write.failure(error))
     }
 
     async fn propose_until(
         &self,
         write: &mut PendingWrite,
+        caller: u64,
         reauthorize: Reauthorize<'_>,
         deadline: Instant,
     ) -> Attempt {
-        let mut status = self.shared.status.clone();
+        let mut leader_changes = self.shared.leader.clone();
         let mut postponed_steps = 0;
         loop {
-            status.mark_unchanged();
+            leader_changes.mark_unchanged();
             self.wait_for_space(write, deadline).await?;
             let proposed = self.propose_or_renew(write, deadline).await;
             let attempt = proposed.map(|(applied, steps)| (applied, self.seen(steps)));
             // The rare steps are boxed, so that writes on the leader do not pay for their size.
             let mut step = write.after_proposal(self.shared.us.node, attempt);
             if let WriteStep::Forward(leader) = step {
-                let attempt = Box::pin(self.forward(leader, write, deadline)).await;
+                let attempt = Box::pin(self.forward(leader, write, caller, deadline)).await;
                 step = write.after_forward(attempt);
             }
             match step {
@@ -117,7 +117,7 @@ impl Handle {
                     if let Some(why @ Unavailable::Removed) = self.unavailable() {
                         return Err(WriteError::Unavailable(why));
                     }
-                    if !wait_for_leader(&mut status, deadline).await {
+                    if !wait_for_leader(&mut leader_changes, deadline).await {
                         return Err(WriteError::NoLeader);
                     }
                 }
@@ -143,28 +143,6 @@ impl Handle {
         let rules = self.rules_for(request.metadata_rules(), left).await?;
         write.replace(request, rules);
         Ok(true)
-    }
-
-    async fn forward(&self, leader: NodeId, write: &PendingWrite, deadline: Instant) -> Attempt {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let trace = self.trace.as_deref();
-        let reply = pin!(self.shared.peers.forward(leader, write.payload().clone(), left, trace));
-        let attempt = if write.renewal().is_some() {
-            let mut status = self.shared.status.clone();
-            let abandoned =
-                status.wait_for(|status| write.abandons_forward(leader, status.leader.map(NodeId)));
-            tokio::select! {
-                biased;
-                attempt = reply => attempt,
-                _ = abandoned => Err(WriteError::LEADER_CHANGED),
-            }
-        } else {
-            reply.await
-        };
-        if let Ok((_, seen)) = &attempt {
-            self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
-        }
-        attempt
     }
 
     /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the

@@ -107,6 +107,7 @@ pub(crate) struct Context {
     pub(crate) status: watch::Sender<Arc<Status>>,
     pub(crate) term: Arc<AtomicU64>,
     pub(crate) is_initialized: Arc<AtomicBool>,
+    pub(crate) leader: watch::Sender<Option<NodeId>>,
     pub(crate) unavailable: watch::Sender<Option<Unavailable>>,
     /// The last applied index that is visible to readers.
     pub(crate) applied: watch::Sender<u64>,
@@ -630,5 +631,8 @@ impl NodeLoop {
             is_initialized.store(true, Ordering::Release);
         }
         self.context.status.send_replace(Arc::new(status));
+        if changed {
+            self.context.leader.send_replace(raft.leader());
+        }
     }
 }
