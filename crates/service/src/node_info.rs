@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use super::context::RequestContext;
 use super::error::ApiError;
 use credentials::auth::{Permission, Verb};
 use replica::node::{Handle, ReadError, Status};
+use state::Awaited;
+use store::NextWrite;
 
 /// The part of [`Handle`] that reveals no keys and changes nothing.
 #[derive(Clone, Copy, Debug)]
@@ -73,8 +73,8 @@ impl NodeInfo<'_> {
         self.0.known_revision()
     }
 
-    pub fn applied(self) -> watch::Receiver<u64> {
-        self.0.applied()
+    pub fn next_write(self, subject: Awaited<'_>) -> NextWrite {
+        self.0.next_write(subject)
     }
 
     #[inline]

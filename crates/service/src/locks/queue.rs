@@ -1,7 +1,7 @@
 //! Waiting for a lock.
 //!
 //! The queue is part of the replicated state, so a waiting request only reads this replica each
-//! time an entry was applied. [`QueuedLock`] owns the place in the queue and releases it however
+//! time its place may change. [`QueuedLock`] owns the place in the queue and releases it however
 //! the wait ends, unless the client gets the lock or asked to stay queued. A lease that was created
 //! for the lock is kept alive during the wait, since the client does not know it yet. If this node
 //! crashes, the lease ends, and the place in the queue with it.
@@ -20,7 +20,7 @@ use crate::error::ApiError;
 use crate::log_late;
 use replica::node::{Handle, WriteError};
 use replica::tasks;
-use state::{Applied, Claim, Command};
+use state::{Applied, Awaited, Claim, Command};
 
 /// Pause before the next attempt to leave the queue, if the node could not take the command.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -105,16 +105,15 @@ impl QueuedLock {
             return Err(WaitError::Draining);
         }
         loop {
-            applied.mark_unchanged();
+            let place = Awaited::QueuedClaim { name: &self.name, ticket: self.ticket };
+            let written = self.handle.next_write(place);
             match self.read_claim() {
                 Ok(None) => return Err(WaitError::Removed),
                 Ok(Some(claim)) if claim.token != 0 => return Ok(claim),
                 Ok(Some(_)) => {}
                 Err(error) => return Err(WaitError::Unreadable(error)),
             }
-            if applied.changed().await.is_err() {
-                return Err(WaitError::Draining);
-            }
+            written.await;
         }
     }
 

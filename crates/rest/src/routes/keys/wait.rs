@@ -19,7 +19,7 @@ use mmapd_http::request::problem::HttpError;
 use replica::node::Consistency;
 use service::reads::ReadOptions;
 use service::{ApiError, Reader, RequestContext, admission};
-use state::{Tags, View};
+use state::{Awaited, Tags, View};
 
 /// The `ETag` of a missing key. It is not `"0"`, because released clients poll with revision 0 to
 /// read a key for the first time, and expect a 404 at once.
@@ -80,38 +80,37 @@ impl Wait {
         key: &[u8],
         first: View,
     ) -> Result<View, ApiError> {
-        // Subscribe first, so that no change after `first` is missed.
-        let mut applied = context.node().applied();
-        let mut view = first;
-        let (mut timed_out, mut is_waiting) = (false, false);
+        if !self.is_known(&first, key)? {
+            return Ok(first);
+        }
+        drop(first);
+        InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(context)?);
+        let mut timed_out = false;
         let mut revoked = pin!(reader.until_revoked(context));
         loop {
-            let current = view.get(key)?.map(|record| record.mod_revision);
-            if timed_out || !self.is_known(current) {
+            let written = context.node().next_write(Awaited::Key(key));
+            let view =
+                reader.view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
+            if timed_out || !self.is_known(&view, key)? {
                 return Ok(view);
             }
             // A view keeps the database from reusing pages, so none is kept during the wait.
             drop(view);
-            if !std::mem::replace(&mut is_waiting, true) {
-                InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(context)?);
-            }
             tokio::select! {
                 biased;
                 error = &mut revoked => return Err(error),
                 why = context.node().leaving() => return Err(why.into()),
-                change = applied.changed() => change.map_err(|_| ApiError::shutting_down())?,
+                () = written => {}
                 () = sleep_until(self.deadline) => timed_out = true,
             }
-            view =
-                reader.view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
         }
     }
 
-    fn is_known(&self, current: Option<u64>) -> bool {
-        match (&self.known, current) {
+    fn is_known(&self, view: &View, key: &[u8]) -> Result<bool, ApiError> {
+        Ok(match (&self.known, view.get(key)?.map(|record| record.mod_revision)) {
             (_, None) => self.knows_absence,
             (Tags::Any, Some(_)) => true,
             (Tags::Revisions(known), Some(revision)) => known.contains(&revision),
-        }
+        })
     }
 }

@@ -128,6 +128,11 @@ async fn read(
     let (until, fence) = (Instant::now() + options.timeout, fence(headers)?);
     let reader = reads::txn_reader(context, &txn, fence.clone())?;
     let view = reader.view(context, options).await?;
+    if txn.compares.is_empty() && txn.then.is_empty() && fence.is_none() {
+        // Clients probe their node with this, so it must not wait behind long reads.
+        let answer = TxnAnswer { succeeded: true, revision: view.revision(), results: Vec::new() };
+        return Ok(Json(answer).into_response());
+    }
     let read = move |view: &View, share: &mut ByteShare, slice: &mut Slice| {
         fence.iter().try_for_each(|fence| reads::check_fence(view, fence))?;
         let body_bytes = share.bytes();
