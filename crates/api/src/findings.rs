@@ -228,6 +228,8 @@ checks! {
     DISK_FILLING: "disk-filling", "mmapddisklow", None, remedy: Some(FREE_SPACE);
     QUOTA_NEAR: "quota-near", "mmapdquotanear", None, remedy: Some(DELETE_KEYS);
     PREFIX_QUOTA: "prefix-quota", "mmapdtenantquotanear", None, remedy: Some(DELETE_KEYS);
+    CONNECTIONS_NEAR: "connections-near", "mmapdconnectionsevicted", None,
+        remedy: Some("Raise it on all nodes, together with their limit on open files.");
     SLOW_DISK: "slow-disk", "mmapdslowsync", Faulty,
         remedy: Some("Look for a shared disk, or a volume that is out of I/O credits.");
     SLOW_NETWORK: "slow-network", "mmapdleaderchanges", None,

@@ -147,7 +147,7 @@ pub struct DiskSpace {
     "certificate": null, "sync_ms": 2, "election_timeout_ms": 500, "unavailable": null,
     "silent": [], "unreachable": [], "authenticates": true, "tokens_file": null,
     "cluster_settings": {"storage.quota": "2GiB"}, "raft_settings": {"raft.lease": "false"},
-    "backups": null, "writers": {"token:ci": 9100}
+    "backups": null, "writers": {"token:ci": 9100}, "connections": {"open": 42, "limit": 10000}
 })))]
 pub struct Observations {
     /// The node's ID.
@@ -182,6 +182,26 @@ pub struct Observations {
     pub backups: Option<BackupEvidence>,
     /// The bytes that its busiest callers wrote in the last ten minutes.
     pub writers: BTreeMap<String, u64>,
+    /// Absent before version 0.6.0.
+    pub connections: Option<ConnectionUsage>,
+}
+
+/// A node's use of `limits.connections`.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ConnectionUsage {
+    /// The connections that count against the limit.
+    pub open: u64,
+    /// The limit in force, which the limit on open files may have lowered.
+    pub limit: u64,
+}
+
+impl ConnectionUsage {
+    /// Whether at least three quarters of the limit are in use.
+    #[inline]
+    pub fn is_crowded(self) -> bool {
+        self.open >= self.limit - self.limit / 4
+    }
 }
 
 /// The period in which a certificate is valid.

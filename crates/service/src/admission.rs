@@ -3,6 +3,7 @@
 //! the request is rejected, and for memory it waits. What it passes through has a `Queue`.
 
 mod byte_budget;
+mod connections;
 mod limit_log;
 mod long_reads;
 mod memory;
@@ -37,6 +38,7 @@ use write_turn::WriteTurn;
 
 pub use super::memory_waits::{charge, wait_deadline, wait_for_share};
 pub use byte_budget::{ByteBudget, ByteShare};
+pub use connections::ConnectionCount;
 pub use limit_log::{limit_reached, sample};
 pub use long_reads::{SLICE, Slice};
 pub use memory::{Charge, Memory, Purpose};

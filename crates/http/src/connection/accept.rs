@@ -23,6 +23,7 @@ use tower::ServiceExt;
 
 use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
+use super::handshakes::Handshakes;
 use super::in_flight::InFlightPermit;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress};
 use super::origin::{Origin, Source, UNKNOWN_NODES};
@@ -35,7 +36,7 @@ use credentials::tls::{TlsIdentity, log_failed_handshake};
 use replica::node::Unavailable;
 use replica::repoll::repolled;
 use replica::tasks;
-use service::admission::{Memory, TenantId, limit_reached};
+use service::admission::{ConnectionCount, Memory, TenantId, limit_reached};
 use settings::Config;
 use telemetry::metrics;
 
@@ -82,6 +83,7 @@ async fn accept_loop(
 
     let settings = Arc::new(config.clone());
     let unknown_nodes = Arc::new(Semaphore::new(UNKNOWN_NODES));
+    let handshakes = clients.map(Handshakes::new);
     let graceful = GracefulShutdown::new();
     let mut reclaim = pin!(acceptor.table.reclaim_forever());
     loop {
@@ -112,6 +114,7 @@ async fn accept_loop(
         let access = credentials.access.clone();
         let connection = Arc::clone(&permit.connection);
         let (mut stops, mut availability) = (stopping.clone(), acceptor.availability.clone());
+        let handshakes = handshakes.clone().filter(|_| identity.is_some());
         let serve = async move |stream| {
             let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
             let opened = tokio::select! {
@@ -189,6 +192,9 @@ async fn accept_loop(
                             let task = tasks::spawn_on(&clients, async move {
                                 let Ok(stream) = TcpStream::from_std(stream) else { return };
                                 drop(stream.readable().await);
+                                if let Some(handshakes) = handshakes {
+                                    handshakes.turn().await;
+                                }
                                 let mut served = pin!(serve(stream));
                                 let is_over = poll_immediate(&mut served).await.is_some();
                                 own.set_backlogged(false);
@@ -252,6 +258,11 @@ impl ConnectionAcceptor {
             routes: routes.into(),
             refused: metrics::install().refused_connections.clone(),
         }
+    }
+
+    /// Keeps `count` equal to the connections that count against `limits.connections`.
+    pub fn report_to(&self, count: ConnectionCount) {
+        self.table.report_to(count);
     }
 
     /// A permit for one more connection from `address`. `None`: a limit is reached and the connection

@@ -10,6 +10,7 @@ mod deadlines;
 mod framing;
 mod guard;
 mod half_close;
+mod handshakes;
 mod http2;
 mod in_flight;
 mod limits;

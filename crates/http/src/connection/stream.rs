@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -68,7 +68,7 @@ impl Stream {
     ///
     /// # Errors
     /// `TimedOut`: no handshake within [`HANDSHAKE_TIMEOUT`], or not even a first byte.
-    /// `UnexpectedEof`: the client closed the connection before that byte. Else the error of the
+    /// `UnexpectedEof`: the client closed its side before the handshake. Else the error of the
     /// handshake.
     pub(crate) async fn accept(
         stream: TcpStream,
@@ -80,6 +80,10 @@ impl Stream {
         let accepted = async {
             if identity.also_plain() && tcp.first_byte().await? != HANDSHAKE_RECORD {
                 return Ok(Self::new(Transport::Plain(tcp)));
+            }
+            // A node that is behind must not compute handshakes for clients that have given up.
+            if tcp.stream.ready(Interest::READABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let stream = TlsAcceptor::from(identity.server(http2)).accept(tcp).await?;
             Ok(Self::new(Transport::Tls(Box::new(stream))))

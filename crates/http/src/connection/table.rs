@@ -20,7 +20,9 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use credentials::auth::LastBearer;
-use service::admission::{Charge, Memory, Purpose, Tenant, TenantId, limit_reached};
+use service::admission::{
+    Charge, ConnectionCount, Memory, Purpose, Tenant, TenantId, limit_reached,
+};
 use telemetry::metrics;
 
 /// Pending connections beyond `limits.connections`.
@@ -36,6 +38,9 @@ const STREAM_BYTES: u64 = 16 << 10;
 const RECLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// How often, and for how long at most, a new connection waits for the node to read an older one.
 const BACKLOG_POLL: (Duration, u32) = (Duration::from_millis(1), 1000);
+/// How many connections of a caller are compared to find one that has been idle for long. Comparing
+/// ten thousand would cost more than accepting a connection.
+const COMPARED: usize = 256;
 
 /// A request is in progress.
 const BUSY: u64 = u64::MAX;
@@ -56,6 +61,8 @@ pub(super) struct Table {
 #[derive(Debug, Default)]
 struct Open {
     next_id: u64,
+    /// The next comparison begins at this ID.
+    last_evicted: u64,
     /// Grouped by address, or by caller if that was served beyond the limit.
     pending: Groups,
     identified: Groups,
@@ -66,17 +73,21 @@ struct Groups {
     /// No group is empty. Its oldest connection is first.
     groups: HashMap<TenantId, BTreeMap<u64, Arc<Connection>>>,
     len: usize,
+    /// A copy of `len` that needs no lock.
+    count: ConnectionCount,
 }
 
 impl Groups {
     fn insert(&mut self, group: TenantId, connection: &Arc<Connection>) {
         self.groups.entry(group).or_default().insert(connection.id, Arc::clone(connection));
         self.len += 1;
+        self.count.set(self.len);
     }
 
     fn remove(&mut self, group: TenantId, id: u64) {
         let Some(members) = self.groups.get_mut(&group) else { return };
         self.len -= usize::from(members.remove(&id).is_some());
+        self.count.set(self.len);
         if members.is_empty() {
             self.groups.remove(&group);
         }
@@ -143,6 +154,10 @@ impl Table {
             start: Instant::now(),
             open: Mutex::default(),
         })
+    }
+
+    pub(super) fn report_to(&self, count: ConnectionCount) {
+        self.open().identified.count = count;
     }
 
     fn pending_bytes(&self) -> u64 {
@@ -273,8 +288,12 @@ impl Open {
         let candidates = groups
             .iter()
             .filter(|(id, group)| **id != TenantId::NODE && is_eligible(**id) && group.len() >= own)
-            .flat_map(|(_, group)| group.values().map(|it| (group.len(), it.waits_since(), it)))
-            .filter(|(len, since, _)| *since != BUSY || *len > own + 1);
+            .flat_map(|(_, group)| {
+                let all = group.range(self.last_evicted..).chain(group.range(..self.last_evicted));
+                all.map(|(_, it)| (group.len(), it.waits_since(), it))
+                    .filter(move |(len, since, _)| *since != BUSY || *len > own + 1)
+                    .take(COMPARED)
+            });
         let victim = candidates.max_by_key(|(len, since, _)| (*len, Reverse(*since)));
         let Some((len, since, victim)) = victim else { return false };
         // An idle connection may have received a request since.
@@ -285,6 +304,7 @@ impl Open {
             return false;
         }
         let victim = Arc::clone(victim);
+        self.last_evicted = victim.id;
         self.evict(&victim);
         true
     }

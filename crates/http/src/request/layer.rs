@@ -42,6 +42,7 @@ const NODE: HeaderName = HeaderName::from_static("mmapd-node");
 const TERM: HeaderName = HeaderName::from_static("mmapd-term");
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 const REVISION: HeaderName = HeaderName::from_static("mmapd-revision");
+const CROWDED: HeaderName = HeaderName::from_static(api::headers::CROWDED);
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 const WITHOUT_VALUES: HeaderName = HeaderName::from_static("mmapd-without-values");
 
@@ -504,6 +505,9 @@ impl Route {
         // To a peer, the cluster's ID in a rejection means that its message was misdirected.
         if self.policy.audience != Audience::Peers {
             self.cluster.add_to(&self.context, headers);
+            if self.context.connections.usage(&self.context.config).is_crowded() {
+                headers.insert(CROWDED, HeaderValue::from_static("true"));
+            }
         }
     }
 }

@@ -53,6 +53,7 @@ pub async fn observations(context: &RequestContext) -> Observations {
         raft_settings: raft_settings.map(|(name, value)| (name.to_owned(), value)).into(),
         backups: context.archiver.evidence(),
         writers: context.activity.writers(Instant::now()),
+        connections: Some(context.connections.usage(&context.config)),
         time_ms: wall_ms(),
     }
 }

@@ -1,4 +1,4 @@
-//! Checks disk space, quotas and the length of the history.
+//! Checks disk space, connections, quotas and the length of the history.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,13 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         if observed.disks.is_empty() {
             let observed = format!("Node {id} could not measure its disk space.");
             found.add(Unknown, findings::NOT_CHECKED, Some(id), observed);
+        }
+        if let Some(usage) = observed.connections.filter(|it| it.is_crowded()) {
+            let observed = format!(
+                "Node {id} has {} connections, and limits.connections is {}.",
+                usage.open, usage.limit
+            );
+            found.add(Advice, findings::CONNECTIONS_NEAR, Some(id), observed);
         }
         if !facts.reports[&id].raises(Alarm::NoSpace) {
             observed.disks.iter().for_each(|disk| check_disk(id, disk, found));

@@ -223,6 +223,13 @@ fn every_alarm_is_a_finding() {
 }
 
 #[test]
+fn connections_are_reported_from_three_quarters_of_their_limit() {
+    let usage = |open| Some(api::health::ConnectionUsage { open, limit: 10_000 });
+    expect(&[], |it| it.of(3).connections = usage(7499));
+    expect(&["advice connections-near@3"], |it| it.of(3).connections = usage(7500));
+}
+
+#[test]
 fn disks_and_quotas_are_reported_before_they_are_full() {
     expect(&["failure disk-low@3"], |it| it.of(3).disks[0].free_bytes = GIB);
     expect(&["failure disk-filling@3"], |it| it.of(3).disks[0].full_in_seconds = Some(600));

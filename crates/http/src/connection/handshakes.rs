@@ -1,0 +1,51 @@
+//! Lets the TLS handshakes of clients take turns with the requests of those that are connected.
+//!
+//! Otherwise a burst of connections would delay renewals until their clients reconnect too. The
+//! newest connection goes first: in a long queue, the oldest would finish just as its client gives up.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+use replica::tasks;
+
+/// The handshakes that begin for each thread before other ready tasks run again.
+const PER_THREAD: usize = 4;
+/// After this time a handshake begins without a turn, so that none starves.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub(super) struct Handshakes(mpsc::UnboundedSender<oneshot::Sender<()>>);
+
+impl Handshakes {
+    /// `runtime` is the one that computes them.
+    pub(super) fn new(runtime: &Handle) -> Self {
+        let (sender, arrivals) = mpsc::unbounded_channel();
+        tasks::spawn_on(runtime, give_turns(arrivals));
+        Self(sender)
+    }
+
+    pub(super) async fn turn(&self) {
+        let (sender, turn) = oneshot::channel();
+        drop(self.0.send(sender));
+        drop(tokio::time::timeout(WAIT_MAX, turn).await);
+    }
+}
+
+async fn give_turns(mut arrivals: mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
+    let per_round = PER_THREAD * Handle::current().metrics().num_workers();
+    while let Some(first) = arrivals.recv().await {
+        let mut waiting = VecDeque::from([first]);
+        while !waiting.is_empty() {
+            waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
+            while waiting.pop_front_if(|oldest| oldest.is_closed()).is_some() {}
+            for turn in waiting.drain(waiting.len().saturating_sub(per_round)..) {
+                // The connection may have been evicted.
+                let _ = turn.send(());
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
