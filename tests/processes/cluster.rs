@@ -16,7 +16,9 @@ use std::time::{Duration, Instant};
 use crate::load::Load;
 use crate::support::timing::{DEADLINE, default_timeouts, if_within, no_pauses, quick_elections};
 use rustix::process::{Resource, Signal};
-use support::process::{Client, Cluster, Node, free_port, stays, wait, wait_for_more};
+use support::process::{
+    Client, Cluster, Node, free_port, stays, wait, wait_at_most, wait_for_more, whole_machine,
+};
 
 /// Some election timeouts of the default configuration.
 const A_FEW_ELECTIONS: Duration = Duration::from_secs(2);
@@ -96,6 +98,20 @@ fn a_killed_leader_costs_no_acknowledged_write() {
     });
     cluster.settle();
     load.judge("leader killed three times", &cluster);
+}
+
+#[test]
+fn measured_writes_resume_soon_after_the_leader_is_killed_or_frozen() {
+    let _machine = whole_machine();
+    for signal in [Signal::KILL, Signal::STOP] {
+        let cluster = Cluster::start(3, "");
+        let (old, _) = cluster.leader_after(0);
+        cluster.nodes[old].signal(signal);
+        let mut client = cluster.nodes[(old + 1) % 3].client();
+        wait_at_most(Duration::from_secs(10), "a write succeeds", || {
+            client.put("color?timeout=500ms", "blue").ok().filter(|reply| reply.status < 300)
+        });
+    }
 }
 
 fn acknowledge_more(load: &Load, count: u64) {

@@ -8,8 +8,8 @@ use crate::support::process::{Cluster, Node, wait};
 use crate::support::proxy::{Backend, Proxy};
 
 /// Three nodes that reach each other through proxies. Node 1 leads.
-fn behind_proxies() -> (Cluster, Vec<Proxy>) {
-    let mut cluster = Cluster::new(3, "");
+pub(crate) fn behind_proxies(tuning: &str) -> (Cluster, Vec<Proxy>) {
+    let mut cluster = Cluster::new(3, tuning);
     let proxies: Vec<Proxy> = cluster.nodes.iter().map(|node| Proxy::start(node.addr)).collect();
     let url = |port: u16| format!("http://127.0.0.1:{port}\"");
     for (node, own) in cluster.nodes.iter().zip(&proxies) {
@@ -31,7 +31,7 @@ fn behind_proxies() -> (Cluster, Vec<Proxy>) {
 /// The bytes that the peer has acknowledged must not extend the timeout.
 #[test]
 fn a_member_whose_connections_hang_gets_new_ones() {
-    let (cluster, proxies) = behind_proxies();
+    let (cluster, proxies) = behind_proxies("");
     for _ in 0..24 {
         assert!(cluster.nodes[0].client().put("large", vec![b'x'; 1 << 20]).unwrap().status < 300);
     }
@@ -46,7 +46,7 @@ fn a_member_whose_connections_hang_gets_new_ones() {
 /// As when pods restart with each other's addresses, and DNS follows later.
 #[test]
 fn a_connection_to_the_wrong_node_is_not_reused() {
-    let (mut cluster, proxies) = behind_proxies();
+    let (mut cluster, proxies) = behind_proxies("");
     let point = |cluster: &Cluster, shift: usize| {
         for (at, proxy) in proxies.iter().enumerate() {
             proxy.switch(Backend::Node(cluster.nodes[(at + shift) % 3].addr));

@@ -27,6 +27,7 @@ mod enrollment;
 mod etcd_api;
 mod faults;
 mod files;
+mod fleet;
 mod founding;
 mod full_disk;
 mod greedy;

@@ -44,7 +44,7 @@ const STATELESS: [&str; 15] = [
 
 /// Status and maintenance of a single node. If it has accounts, they decide: see "Revoke access" in
 /// docs/security.md.
-const LOCAL: [&str; 21] = [
+const LOCAL: [&str; 22] = [
     "/v1/admin/",
     "/v1/auth",
     "/v1/whoami",
@@ -63,6 +63,7 @@ const LOCAL: [&str; 21] = [
     "/etcdserverpb.Cluster/MemberList",
     "/etcdserverpb.Maintenance/Defragment",
     "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
     "/grpc.reflection.",
     "/v1/watch",
     "/etcdserverpb.Watch/Watch",
