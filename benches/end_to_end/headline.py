@@ -30,7 +30,7 @@ class Comparison:
         self.setup = setup
         self.kinds = with_baseline(setup, ours, theirs)
         self.services: list[Any] = []
-        columns = ["workload", "mmapd to etcd: min / median / max", "calls/s", "p99 ms", "leader CPU us", "follower CPU us",
+        columns = ["workload", "mmapd to etcd: min / median / max", "calls/s", "p99 ms", "max ms", "leader CPU us", "follower CPU us",
                    "disk bytes", "network bytes", *(["mmapd to the baseline", "the baseline to etcd"] if setup.baseline else [])]
         names = "mmapd, etcd, the baseline" if setup.baseline else "mmapd, etcd"
         self.lines = ["", f"Cells list {names}. Costs are per call; bytes are those of all three nodes.", "",
@@ -83,6 +83,7 @@ class Comparison:
         cells = [", ".join(middle([getattr(it, field) for it in own], digits) for own in samples)
                  for field, digits in (("rate", 1), ("p99", 1), ("leader_cpu", 0), ("follower_cpu", 0), ("device", 0),
                                        ("network", 0))]
+        cells.insert(2, ", ".join(f"{max(it.longest for it in own):.0f}" for own in samples))
         self.lines.append(f"| {' | '.join([title, ratios[0], *cells, *ratios[1:]])} |")
 
 

@@ -36,9 +36,9 @@ def leases(setup: Any) -> list[str]:
         raise SystemExit(f"{answers.errors} renewals failed")
     rate = entries / seconds
     return ["", f"### {LEASES} leases on 3 nodes, {LEASES // EVERY} renewals a second for {seconds:.0f} s", "",
-            "| entries of the log a second | CPU us a renewal, all nodes | p50 / p99 ms |", "|---|---|---|",
+            "| entries of the log a second | CPU us a renewal, all nodes | p50 / p99 / max ms |", "|---|---|---|",
             (f"| {rate:.1f} | {1e6 * processor / len(answers):.0f} | "
-             f"{answers.milliseconds(0.5):.0f} / {answers.milliseconds(0.99):.0f} |")]
+             f"{answers.milliseconds(0.5):.0f} / {answers.milliseconds(0.99):.0f} / {answers.milliseconds(1):.0f} |")]
 
 
 def last_index(service: Any) -> int:

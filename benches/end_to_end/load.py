@@ -24,7 +24,8 @@ OPERATIONS = {"put": "PUT", "get": "linearizable GET", "local": "local GET"}
 class Sample:
     """One run of a load: a rate, and what it took."""
 
-    def __init__(self, rate, p50, p99, errors, operations):
+    def __init__(self, rate, p50, p99, errors, operations, longest=None):
+        self.longest = longest
         self.rate, self.p50, self.p99, self.errors, self.operations = rate, p50, p99, errors, operations
         self.cpu = self.leader_cpu = self.follower_cpu = self.syncs = self.device = self.network = None
 
@@ -42,8 +43,8 @@ def wrk(service, what, connections, seconds, size=SIZE, keys=KEYS, node=None, be
     found = re.search(r"RESULT (\d+) (\d+) (\d+) (\d+) (\d+) (\d+) (\d+)", text)
     if not found:
         raise SystemExit(f"wrk said: {text}")
-    requests, micros, broken, refused, p50, p99, _ = map(int, found.groups())
-    return Sample(requests * 1e6 / micros, p50 / 1000, p99 / 1000, broken + refused, requests)
+    requests, micros, broken, refused, p50, p99, longest = map(int, found.groups())
+    return Sample(requests * 1e6 / micros, p50 / 1000, p99 / 1000, broken + refused, requests, longest / 1000)
 
 
 def redis_benchmark(service, what, connections, seconds, rate):
@@ -53,7 +54,7 @@ def redis_benchmark(service, what, connections, seconds, rate):
                            str(connections), "-n", str(requests), "-d", str(SIZE), "-r", str(KEYS), "--csv"],
                           capture_output=True, text=True, check=True).stdout
     row = [part.strip('"') for part in text.strip().splitlines()[-1].split(",")]
-    return Sample(float(row[1]), float(row[4]), float(row[6]), 0, requests)
+    return Sample(float(row[1]), float(row[4]), float(row[6]), 0, requests, float(row[7]))
 
 
 def measured(service, device, drive):

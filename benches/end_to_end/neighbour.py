@@ -40,35 +40,38 @@ def quiet_latencies(address: str, is_done: Callable[[], bool]) -> list[float]:
     return times
 
 
-def quiet_p99(address: str, seconds: float) -> float:
+def quiet_for(address: str, seconds: float) -> list[float]:
     deadline = time.monotonic() + seconds
-    return float(quantile(quiet_latencies(address, lambda: time.monotonic() >= deadline), 0.99))
+    return quiet_latencies(address, lambda: time.monotonic() >= deadline)
 
 
-def beside(setup: Any, address: str, load: list[str]) -> float:
+def beside(setup: Any, address: str, load: list[str]) -> tuple[float, float]:
+    """Returns the quiet client's p99 and maximum."""
     keys = [] if any(flag.startswith("--keys") for flag in load) else [f"--keys={KEYS}"]
     command = [setup.grpc, address, *load, *keys, f"--seconds={setup.seconds}"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as busy:
-        p99 = quiet_p99(address, setup.seconds)
+        times = quiet_for(address, setup.seconds)
     if busy.returncode:
         setup.complain(f"the neighbour {load} failed")
-    return p99
+    return quantile(times, 0.99), max(times)
 
 
 def neighbour(setup: Any) -> list[str]:
-    lines = ["", "| service | neighbour | p99 alone, ms | p99 beside it, ms | ratio: min / median / max |", "|---|---|---|---|---|"]
-    samples: dict[tuple[str, str], list[tuple[float, float]]] = defaultdict(list)
+    lines = ["", "| service | neighbour | p99 alone, ms | p99 beside it, ms | ratio: min / median / max | max beside it, ms |",
+             "|---" * 6 + "|"]
+    samples: dict[tuple[str, str], list[tuple[float, float, float]]] = defaultdict(list)
     for title, load in NEIGHBOURS.items():
         for kind in (Mmapd, EtcdGrpc):
             service = setup.start(kind, 3)
             drive(setup, service, "fill", clients=4, keys=KEYS)
             with its_turn(service):
                 address = service.bases[service.leader()].removeprefix("http://")
-                alone = quiet_p99(address, setup.seconds)
+                alone = quantile(quiet_for(address, setup.seconds), 0.99)
                 for _ in range(setup.repetitions):
-                    samples[service.name, title].append((alone, beside(setup, address, load)))
+                    samples[service.name, title].append((alone, *beside(setup, address, load)))
             setup.stop_all()
-    for (name, title), pairs in samples.items():
-        before, during = zip(*pairs, strict=True)
-        lines.append(f"| {name} | {title} | {middle(before, 1)} | {middle(during, 1)} | {three([b / a for a, b in pairs], 1)} |")
+    for (name, title), runs in samples.items():
+        before, during, longest = zip(*runs, strict=True)
+        ratios = three([busy / alone for alone, busy, _ in runs], 1)
+        lines.append(f"| {name} | {title} | {middle(before, 1)} | {middle(during, 1)} | {ratios} | {max(longest):.0f} |")
     return lines

@@ -30,7 +30,7 @@ def drive(setup: Any, service: Any, work: str, writers: int = 0, **options: int)
             loads.append(command(setup, service, "put", **options | {"clients": writers}))
         with ThreadPoolExecutor() as pool:
             said, *_ = map(json.loads, pool.map(subprocess.check_output, loads))
-        return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"])
+        return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"], said["max"])
 
     with its_turn(service):
         sample: Sample = measured(service, setup.device, run)

@@ -28,6 +28,7 @@ import time
 import results
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
+from fleet import EVENTS, FLEETS, fleet
 from headline import headline, large, plaintext, shared
 from idle import idle
 from imports import imports
@@ -47,7 +48,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large": large, "imports": imports, "space": space,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
-         "writes": writes, "neighbour": neighbour}
+         "writes": writes, "neighbour": neighbour, "fleet": fleet}
 
 
 class Setup:
@@ -64,6 +65,9 @@ class Setup:
         self.baseline = arguments.baseline and arguments.baseline.resolve()
         self.space_keys = arguments.keys or (4000 if quick else 40_000)
         self.cases = arguments.cases.split(",")
+        self.fleets, self.events = arguments.fleets.split(","), arguments.events.split(",")
+        self.processes = [int(size) for size in (arguments.processes or ("300" if quick else "3000,4500")).split(",")]
+        self.cpu_percent = arguments.cpu_percent
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -115,7 +119,7 @@ def built(name, path, profile="bench"):
 
 def command(part):
     """How to make one section again, without what is of this machine."""
-    names, others, takes = ("--out", "--dir", "--bare", "--grpc", "--baseline", "--other-etcd", "--parts"), [], False
+    names, others, takes = ("--out", "--dir", "--bare", "--grpc", "--fleet", "--baseline", "--other-etcd", "--parts"), [], False
     for one in sys.argv[2:] if not sys.argv[1].startswith("-") else sys.argv[1:]:
         name, given, _ = one.partition("=")
         if not takes and name not in names:
@@ -143,6 +147,10 @@ def main():
     parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large, imports and space")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
+    parser.add_argument("--processes", help="the sizes of fleet: 3000,4500")
+    parser.add_argument("--cpu-percent", type=int, default=100, help="the part of a core that the nodes of fleet get")
+    parser.add_argument("--fleets", default=",".join(FLEETS), help="the services of fleet: %(default)s")
+    parser.add_argument("--events", default=",".join(EVENTS), help="those of fleet: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
     parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc")
     parser.add_argument("--out", type=pathlib.Path, default=HERE.parent / "results")
@@ -150,6 +158,7 @@ def main():
                         help="where the data goes: on a real disk")
     parser.add_argument("--bare", type=pathlib.Path, help="benches/bare.rs, built; otherwise cargo builds it")
     parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc, built; otherwise cargo builds it")
+    parser.add_argument("--fleet", type=pathlib.Path, help="benches/fleet, built; otherwise cargo builds it")
     parser.add_argument("--no-bare", action="store_true", help="throughput without it")
     arguments = parser.parse_args()
     os.environ["PATH"] = f"{installed_etcd().parent}:{os.environ['PATH']}"
@@ -160,7 +169,8 @@ def main():
         if shutil.which(program) is None:
             sys.exit(f"{program} is missing: apt-get install redis-server redis-tools wrk")
     for kind, names, known in (("part", arguments.parts, PARTS), ("call", arguments.calls, WORK),
-                               ("case", arguments.cases, CASES)):
+                               ("case", arguments.cases, CASES), ("fleet", arguments.fleets, FLEETS),
+                               ("event", arguments.events, EVENTS)):
         if unknown := set(names.split(",")) - set(known):
             parser.error(f"there is no {kind} {', '.join(sorted(unknown))}")
     if arguments.other_etcd:
@@ -174,6 +184,7 @@ def main():
     setup = Setup(arguments, folder)
     over_grpc = {"headline", "shared", "plaintext", "large", "imports", "space", "grpc", "objects", "neighbour"}
     setup.grpc = built("grpc", arguments.grpc) if over_grpc & set(parts) else None
+    setup.fleet = built("fleet", arguments.fleet) if "fleet" in parts else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
     try:

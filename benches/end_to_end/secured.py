@@ -24,8 +24,12 @@ def require(service: Any, holds: object, what: str) -> None:
 
 def post(service: Any, path: str, body: object, token: str) -> tuple[int, Any]:
     """Calls etcd's JSON gateway on the leader."""
+    return post_to(service, service.leader(), path, body, token)
+
+
+def post_to(service: Any, node: int, path: str, body: object, token: str) -> tuple[int, Any]:
     headers = {"Authorization": token} if token else {}
-    url = service.bases[service.leader()] + path
+    url = service.bases[node] + path
     status, response = ask(url, "POST", json.dumps(body).encode(), headers, opener=service.opener)
     return status, json.loads(response) if status == 200 else response.decode()
 
@@ -53,7 +57,8 @@ def verify_security(service: Any, generator: Path) -> None:
 class SecuredMmapd(Mmapd):
     """A cluster of `mmapd init` and `mmapd join`, as in the production guide."""
 
-    # The team may read and write these.
+    # The team's permissions.
+    verbs: tuple[str, ...] = ("read", "write")
     prefixes: tuple[str, ...] = (PREFIX,)
 
     def start(self) -> None:
@@ -66,7 +71,7 @@ class SecuredMmapd(Mmapd):
         self.cluster = cluster.__enter__()
         self.processes = {node + 1: process for node, process in cluster.processes.items()}
         self.opener = cluster.opener
-        rights = [{"verbs": ["read", "write"], "prefix": prefix} for prefix in self.prefixes]
+        rights = [{"verbs": self.verbs, "prefix": prefix} for prefix in self.prefixes]
         cluster.call("PUT", f"/v1/auth/roles/{TEAM}", {"rights": [*rights, {"verbs": ["lease"]}]})
         self.token = cluster.create_token(TEAM)
 
@@ -123,6 +128,8 @@ class SecuredEtcd(EtcdGrpc):
     has its own port, as etcd advises: on a shared TLS port it would run on Go's slower HTTP server.
     """
 
+    auth_token = "simple"
+
     def start(self) -> None:
         self.ca = self.folder / "ca.pem"
         self.create_certificates()
@@ -155,7 +162,7 @@ class SecuredEtcd(EtcdGrpc):
                  "listen-peer-urls": self.peers[node], "initial-advertise-peer-urls": self.peers[node],
                  "initial-cluster": ",".join(f"n{peer}={url}" for peer, url in self.peers.items()),
                  "peer-cert-file": "node.pem", "peer-key-file": "node.key", "peer-trusted-ca-file": self.ca,
-                 "peer-client-cert-auth": "true", "auth-token": "simple", "auth-token-ttl": 86_400}
+                 "peer-client-cert-auth": "true", "auth-token": self.auth_token, "auth-token-ttl": 86_400}
         self.spawn(node, [self.binary, *(f"--{name}={value}" for name, value in flags.items())])
 
     def voter_urls(self) -> list[str]:

@@ -45,7 +45,7 @@ def throughput(setup):
 def table(title, counts, samples):
     lines = ["", f"### {title}", "",
              "| connections | service | a second: min / median / max | mmapd to it: min / median / max | p50 ms "
-             "| p99 ms | CPU us | of the leader | of a follower | syncs | device bytes | errors |", "|---" * 12 + "|"]
+             "| p99 ms | max ms | CPU us | of the leader | of a follower | syncs | device bytes | errors |", "|---" * 13 + "|"]
     for connections in counts:
         ours = samples[connections, Mmapd.name]
         for (count, name), theirs in samples.items():
@@ -55,6 +55,7 @@ def table(title, counts, samples):
             lines.append(f"| {connections} | {name} | {three([one.rate for one in theirs])} | "
                          f"{'' if name == Mmapd.name else three(ratios, 2)} | "
                          f"{middle([one.p50 for one in theirs], 2)} | {middle([one.p99 for one in theirs], 2)} | "
+                         f"{max(one.longest for one in theirs):.0f} | "
                          f"{middle([one.cpu for one in theirs], 0)} | {middle([one.leader_cpu for one in theirs], 0)} | "
                          f"{middle([one.follower_cpu for one in theirs], 0)} | {middle([one.syncs for one in theirs], 2)} | "
                          f"{middle([one.device for one in theirs], 0)} | {sum(one.errors for one in theirs)} |")

@@ -94,7 +94,7 @@ def watch(setup):
              "changes come at a steady rate. A stream is cut off when the service ended it before it told all, behind when "
              "nothing came for 10 s although not all was told.", "",
              "| streams | service | delivered a second: min / median / max | writes a second | CPU us a delivery "
-             "| reader's own CPU % of a core | last stream after ms: p50 / p99 | cut off | behind |",
+             "| reader's own CPU % of a core | last stream after ms: p50 / p99 / max | cut off | behind |",
              "|---|---|---|---|---|---|---|---|---|"]
     for (streams, name), pairs in found.items():
         bursts, steadies = zip(*pairs)
@@ -109,4 +109,4 @@ def watch(setup):
 
 
 def quantiles(delays):
-    return quantile(delays, 0.5), quantile(delays, 0.99)
+    return quantile(delays, 0.5), quantile(delays, 0.99), max(delays)

@@ -460,9 +460,10 @@ async fn main() {
     let (operations, seconds) = (times.len(), start.elapsed().as_secs_f64());
     times.sort_unstable();
     let [p50, p99] = [50, 99].map(|percent| 1e3 * times[operations * percent / 100].as_secs_f64());
+    let max = 1e3 * times[operations - 1].as_secs_f64();
     let operations = operations as u64 * load.together;
     println!(
         "{}",
-        serde_json::json!({"operations": operations, "seconds": seconds, "p50": p50, "p99": p99})
+        serde_json::json!({"operations": operations, "seconds": seconds, "p50": p50, "p99": p99, "max": max})
     );
 }
