@@ -334,6 +334,15 @@ groups:
           description: Clients exceed limits.in_flight, limits.watches or a rate quota. See mmapctl top --sort rejections.
           runbook: docs/runbook.md#mmapdoverloaded
 
+      - alert: MmapdConnectionsEvicted
+        expr: increase(mmapd_http_evicted_connections_total{job="mmapd"}[3m]) > 10
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} keeps closing connections to make room"
+          description: The node is at limits.connections or limits.memory, so its clients keep reconnecting.
+          runbook: docs/runbook.md#mmapdconnectionsevicted
+
       - alert: MmapdWatchesNear
         expr: mmapd_watch_streams{job="mmapd"} > 0.8 * mmapd_watch_streams_limit{job="mmapd"}
         for: 5m

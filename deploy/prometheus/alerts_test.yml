@@ -480,6 +480,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="MmapdOverloaded", cluster="a", instance="1"}', value: 1}
 
+  # Continuously on 1, in one burst on 2.
+  - name: MmapdConnectionsEvicted
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_http_evicted_connections_total{job="mmapd", cluster="a", instance="1"}', values: '0+60x20'}
+      - {series: 'mmapd_http_evicted_connections_total{job="mmapd", cluster="a", instance="2"}', values: '0 5000x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="MmapdConnectionsEvicted", cluster="a", instance="1"}', value: 1}
+
   # 7000 on 1, 6000 on 2.
   - name: MmapdWatchesNear
     interval: 1m
