@@ -272,7 +272,8 @@ impl ApiError {
             ),
             Self::NotSatisfiable { size } => format!("the value has {size} bytes"),
             Self::Overloaded => {
-                "too many requests are in flight: the caller has used its share of this node".into()
+                "too many requests are in flight: the caller has used its share of this node, or the \
+                 leader is slow".into()
             }
             Self::TooManyWatches => {
                 "too many watches: the caller has used its share of limits.watches".into()

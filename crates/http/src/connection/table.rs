@@ -38,8 +38,8 @@ const STREAM_BYTES: u64 = 16 << 10;
 const RECLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// How often, and for how long at most, a new connection waits for the node to read an older one.
 const BACKLOG_POLL: (Duration, u32) = (Duration::from_millis(1), 1000);
-/// How many connections of a caller are compared to find one that has been idle for long. Comparing
-/// ten thousand would cost more than accepting a connection.
+/// How many idle connections of a caller are compared to find one that has been idle for long.
+/// Comparing ten thousand would cost more than accepting a connection.
 const COMPARED: usize = 256;
 
 /// A request is in progress.
@@ -290,9 +290,9 @@ impl Open {
             .filter(|(id, group)| **id != TenantId::NODE && is_eligible(**id) && group.len() >= own)
             .flat_map(|(_, group)| {
                 let all = group.range(self.last_evicted..).chain(group.range(..self.last_evicted));
-                all.map(|(_, it)| (group.len(), it.waits_since(), it))
-                    .filter(move |(len, since, _)| *since != BUSY || *len > own + 1)
-                    .take(COMPARED)
+                let all = all.map(|(_, it)| (group.len(), it.waits_since(), it));
+                let fallback = all.clone().next().filter(|_| group.len() > own + 1);
+                all.filter(|(_, since, _)| *since != BUSY).take(COMPARED).chain(fallback)
             });
         let victim = candidates.max_by_key(|(len, since, _)| (*len, Reverse(*since)));
         let Some((len, since, victim)) = victim else { return false };
@@ -540,6 +540,15 @@ mod tests {
         second[3].begin_wait();
         assert!(busy(&table, TenantId(2)).is_some());
         assert!(!second[3].end_wait(), "the idle connection has made room");
+    }
+
+    #[test]
+    fn an_idle_connection_is_evicted_before_any_number_of_busy_ones() {
+        let table = table(1000);
+        let all: Vec<_> = (0..1000).map(|_| busy(&table, TenantId(1)).unwrap()).collect();
+        all[900].begin_wait();
+        assert!(busy(&table, TenantId(2)).is_some());
+        assert_eq!((evicted(&all), evicted(&all[900..=900])), (1, 1));
     }
 
     #[test]
