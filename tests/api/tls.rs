@@ -668,22 +668,25 @@ fn members_of_a_cluster_with_tls_have_it_too() {
 fn a_node_that_is_behind_skips_the_handshakes_of_clients_that_have_left() {
     no_pauses();
     let mut cluster = Cluster::new(1, "");
-    let node = &mut cluster.nodes[0];
-    secure(node, &Authority::new("CA"));
-    node.spawn();
+    let authority = Authority::new("CA");
+    secure(&cluster.nodes[0], &authority);
+    cluster.nodes[0].spawn();
+    // Another accept loop runs while the node bootstraps.
+    runtime().block_on(client(&cluster.nodes, &authority).get("key").into_future()).unwrap();
+    let node = &cluster.nodes[0];
     let say_hello = || {
         let config = Arc::new(tls_config(&[]).unwrap());
         let mut tls = rustls::ClientConnection::new(config, node.addr.ip().into()).unwrap();
-        let mut stream = std::net::TcpStream::connect(node.addr).ok()?;
+        let mut stream = std::net::TcpStream::connect(node.addr).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        tls.write_tls(&mut stream).ok().map(|_| stream)
+        tls.write_tls(&mut stream).unwrap();
+        stream
     };
     let is_served = |mut stream: &std::net::TcpStream| stream.read_exact(&mut [0]).is_ok();
-    wait("the node accepts TLS", || say_hello().filter(is_served));
     node.signal(Signal::STOP);
-    let gone = [(); 100].map(|()| say_hello().unwrap());
+    let gone = [(); 100].map(|()| say_hello());
     gone.iter().for_each(|stream| stream.shutdown(std::net::Shutdown::Write).unwrap());
-    let patient = say_hello().unwrap();
+    let patient = say_hello();
     node.signal(Signal::CONT);
     assert!(is_served(&patient));
     assert_eq!(gone.into_iter().filter(is_served).count(), 0);
