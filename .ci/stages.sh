@@ -196,13 +196,28 @@ apt_install() (
     } >"$out/apt.log" 2>&1 9>&- || { tail -n 20 "$out/apt.log"; fail "could not install $*"; }
 )
 
+# download COMMAND...: retries a command that fetches packages.
+download() {
+    local attempt
+    for attempt in 1 2 3; do
+        if "$@"; then return; fi
+        echo "ci: attempt $attempt of 3 failed: $*" >&2
+    done
+    return 1
+}
+
+# npm_download ARGUMENTS...: `npm ci` or `npm install`. `--silent` would hide the cause of a failure.
+npm_download() {
+    download npm "$@" --loglevel=error --no-audit --no-fund --ignore-scripts
+}
+
 # Installs .ci/requirements.txt into $venv, unless an earlier run did.
 need_venv() (
     lock venv
     cmp -s .ci/requirements.txt "$out/venv/installed" && return
     python3 -c 'import venv, ensurepip' 2>/dev/null || apt_install python3-venv
     python3 -m venv --clear "$out/venv"
-    "$venv/pip" install -q --disable-pip-version-check -r .ci/requirements.txt
+    download "$venv/pip" install -q --disable-pip-version-check -r .ci/requirements.txt
     cp .ci/requirements.txt "$out/venv/installed"
 )
 
@@ -212,14 +227,14 @@ modules=$out/npm/node_modules
 need_npm_tools() {
     need npm
     [ ! -d "$modules" ] || [ "$(cat "$out/npm/installed" 2>/dev/null)" != "${NPM_TOOLS[*]}" ] || return 0
-    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$out/npm" "${NPM_TOOLS[@]}"
+    npm_download install --prefix "$out/npm" "${NPM_TOOLS[@]}"
     echo "${NPM_TOOLS[*]}" >"$out/npm/installed"
 }
 
 # Installs Go into $out/go/bin, which the caller adds to PATH, if Go is missing and micromamba is not.
 need_go() {
     if command -v go >/dev/null || ! command -v micromamba >/dev/null; then return; fi
-    micromamba create -q -y -p "$out/go" --override-channels -c conda-forge go-nocgo
+    download micromamba create -q -y -p "$out/go" --override-channels -c conda-forge go-nocgo
 }
 
 need_binaries() {
@@ -235,13 +250,13 @@ need_clients() {
     [ ! -d "$clients" ] || return 0
     local source=$root/clients/typescript
     [ "$source/node_modules/.package-lock.json" -nt "$source/package-lock.json" ] ||
-        npm --prefix "$source" ci --silent --no-audit --no-fund --ignore-scripts
+        npm_download --prefix "$source" ci
     mkdir "$clients"
     "$venv/python" -m build --quiet --no-isolation --outdir "$clients" clients/python
     "$venv/pip" install -q --disable-pip-version-check --no-compile --target "$clients/site" "$clients"/*.whl
     (cd "$source" && npm pack --silent --pack-destination "$clients")
     echo '{"type": "module"}' >"$clients/package.json"
-    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$clients" "$clients"/*.tgz
+    npm_download install --prefix "$clients" "$clients"/*.tgz
     cp clients/python/tests/*.py "$source"/tests/* "$clients"
     (cd "$clients" && "$source/node_modules/.bin/tsc" --strict --target es2022 --module nodenext --skipDefaultLibCheck \
         --typeRoots "$source/node_modules/@types" --types node ./*.ts)
