@@ -146,7 +146,7 @@ impl Client {
         let error = (!is_good).then(|| self.error_of(call, url, &answer));
         if error.as_ref().is_none_or(|it| it.problem().is_some() && !it.is_retryable()) {
             self.endpoints().record_success();
-            if self.endpoints().pass_if_crowded(node, answer.headers.contains_key(CROWDED)) {
+            if self.endpoints().skip_if_crowded(node, answer.headers.contains_key(CROWDED)) {
                 self.inner.pools.clear();
             }
         }

@@ -59,7 +59,7 @@ impl Endpoints {
     }
 
     /// Moves a new client past a crowded node, at most once around the list. Returns whether it did.
-    pub(super) fn pass_if_crowded(&self, node: usize, is_crowded: bool) -> bool {
+    pub(super) fn skip_if_crowded(&self, node: usize, is_crowded: bool) -> bool {
         if self.is_settled.load(Ordering::Relaxed) || node != self.current() {
             return false;
         }
@@ -116,7 +116,7 @@ mod tests {
     /// The endpoints that are used after each of these responses.
     fn moves(endpoints: &Endpoints, are_crowded: &[bool]) -> String {
         let respond = |is_crowded: &bool| {
-            endpoints.pass_if_crowded(endpoints.current(), *is_crowded);
+            endpoints.skip_if_crowded(endpoints.current(), *is_crowded);
             endpoints.url(endpoints.current())
         };
         are_crowded.iter().map(respond).collect()

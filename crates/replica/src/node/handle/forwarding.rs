@@ -1,8 +1,8 @@
 //! Forwards a follower's writes to the leader.
 //!
 //! Renewals of one caller that are ready at the same time travel as one command. So the busier a
-//! follower is, the less each renewal costs. No timer is involved, and a batch never waits for the
-//! previous one.
+//! follower is, the less each renewal costs. No timer is involved, and a batch waits for the
+//! previous one only if that was full.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
