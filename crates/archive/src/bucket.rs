@@ -57,6 +57,15 @@ impl Bucket {
         Self { url: format!("{}/{name}", self.url), store }
     }
 
+    /// The reverse of [`Self::below`].
+    pub(crate) fn parent(&self) -> Self {
+        let store = match &self.store {
+            Store::Directory(Directory(path)) => Store::Directory(Directory(store::disk::parent(path))),
+            Store::Cloud(prefix) => Store::Cloud(prefix.parent()),
+        };
+        Self { url: self.url.rsplit_once('/').map_or(".", |(parent, _)| parent).into(), store }
+    }
+
     pub(crate) fn is_directory(&self) -> bool {
         matches!(self.store, Store::Directory(_))
     }
@@ -140,6 +149,14 @@ impl Bucket {
     /// Whether a cloud has sent any response, even an error.
     pub(crate) fn has_responded(&self) -> bool {
         matches!(&self.store, Store::Cloud(prefix) if prefix.has_responded())
+    }
+
+    /// When the Azure SAS token in use expires. It does no I/O.
+    pub(crate) fn sas_expires_ms(&self) -> Option<u64> {
+        match &self.store {
+            Store::Directory(_) => None,
+            Store::Cloud(prefix) => prefix.sas_expires_ms(),
+        }
     }
 
     /// The last part of the URL. For an archive, that is its cluster's ID.

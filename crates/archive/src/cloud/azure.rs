@@ -11,6 +11,7 @@ use reqwest::{Method, Url};
 use super::access::{Access, Lookup, http_url, invalid, nonempty};
 use super::provider::{Client, Secret};
 use super::transport::{Transport, retries};
+use api::moment::parse_zoned;
 use api::text::bare;
 use archiver::Fault;
 
@@ -45,6 +46,20 @@ impl Login {
             (None, None, None) => return Ok(None),
         };
         Ok(Some(Self(options)))
+    }
+
+    pub(super) fn is_application(&self) -> bool {
+        self.0.iter().any(|(key, _)| *key == Key::ClientSecret)
+    }
+
+    /// A token expires at `se`, or with its user delegation key at `ske`. It may have neither if
+    /// it refers to a stored access policy.
+    pub(super) fn sas_expires_ms(&self) -> Option<u64> {
+        let (_, token) = self.0.iter().find(|(key, _)| *key == Key::SasKey)?;
+        let parse = |time: &str| parse_zoned(time).or_else(|_| parse_zoned(&format!("{time}Z")));
+        let pairs = split_sas(token).ok()?;
+        let times = pairs.iter().filter(|(name, _)| name == "se" || name == "ske");
+        times.filter_map(|(_, time)| parse(time).ok()).min()
     }
 }
 
@@ -163,4 +178,26 @@ impl Deleter {
 
 fn failed(error: impl std::error::Error + Send + Sync + 'static) -> object_store::Error {
     object_store::Error::Generic { store: "Azure", source: Box::new(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sas_token_expires_at_its_earliest_limit_in_any_of_azures_formats() {
+        let expiry =
+            |fields: &str| Login(vec![(Key::SasKey, format!("?{fields}&sig=x"))]).sas_expires_ms();
+        for fields in [
+            "se=2030-01-01",
+            "se=2030-01-01T00:00Z",
+            "se=2030-01-01T00%3A00%3A00.0000000Z",
+            "se=2030-01-01T01:00:00%2B01:00",
+            "st=2029-01-01&se=2031-01-01&ske=2030-01-01T00:00:00Z",
+        ] {
+            assert_eq!(expiry(fields), Some(1_893_456_000_000), "{fields}");
+        }
+        assert_eq!(expiry("si=policy"), None);
+        assert_eq!(expiry("se=never"), None);
+    }
 }

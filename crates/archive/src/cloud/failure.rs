@@ -23,11 +23,21 @@ const TRANSIENT_CODES: [&str; 11] = [
     "Throttling",
     "ThrottlingException",
 ];
+/// S3 and Azure reject a token with these codes and a status of 400 or 403.
+const UNAUTHENTICATED_CODES: [&str; 5] = [
+    "AuthenticationFailed",
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "TokenRefreshRequired",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Transient,
     Permanent,
+    /// Permanent, unless the credentials are replaced.
+    Unauthenticated,
     Missing,
     ColdStorage,
 }
@@ -48,6 +58,8 @@ struct Document {
     message: String,
     /// Google names the missing permission here.
     details: String,
+    /// Azure says only here why it rejects a token.
+    authentication_error_detail: String,
     error: Vec<Reason>,
 }
 
@@ -68,11 +80,17 @@ impl Document {
             Err(_) => quick_xml::de::from_reader(body).unwrap_or_default(),
         };
         // Azure appends an ID and the time, which would make each repetition a new error.
-        let message = &mut document.message;
-        let end = message.find("\nRequestId:").or_else(|| message.find("Trace ID:"));
-        message.truncate(end.unwrap_or(message.len()));
+        truncate_at(&mut document.message, &["\nRequestId:", "Trace ID:"]);
+        // Its reason ends with the time, or with the signed request.
+        let ends = [" - Current [", "String to sign", "Server used following"];
+        truncate_at(&mut document.authentication_error_detail, &ends);
         document
     }
+}
+
+fn truncate_at(text: &mut String, markers: &[&str]) {
+    let end = markers.iter().filter_map(|marker| text.find(*marker)).min();
+    text.truncate(end.unwrap_or(text.len()));
 }
 
 /// The other fields of an error are ignored, because they quote the signed request.
@@ -90,7 +108,8 @@ impl Failure {
 
     /// The failure that a response reports, if any. Its text omits the request's `secrets`.
     pub(super) fn of_response(status: StatusCode, body: &[u8], secrets: &[String]) -> Option<Self> {
-        let Document { code, message, details, error } = Document::parse(body);
+        let Document { code, message, details, authentication_error_detail, error } =
+            Document::parse(body);
         let reasons = error.into_iter().chain([Reason { code, message }]);
         let reason =
             reasons.filter(|it| !it.code.is_empty()).min_by_key(|it| it.code == "NoSuchKey");
@@ -104,12 +123,15 @@ impl Failure {
             (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => Kind::ColdStorage,
             (408 | 429 | 500 | 502.., _) => Kind::Transient,
             (_, code) if TRANSIENT_CODES.contains(&code) => Kind::Transient,
+            (401, _) => Kind::Unauthenticated,
+            (_, code) if UNAUTHENTICATED_CODES.contains(&code) => Kind::Unauthenticated,
             _ => Kind::Permanent,
         };
         let status = if status.is_success() { String::new() } else { status.to_string() };
         let mut parts = vec![status, code, message];
         parts.retain(|part| !part.is_empty());
-        Some(Self { kind, text: quote(&format!("{} {details}", parts.join(": ")), secrets) })
+        let text = format!("{} {details} {authentication_error_detail}", parts.join(": "));
+        Some(Self { kind, text: quote(&text, secrets) })
     }
 
     /// A failure below HTTP.
@@ -190,7 +212,8 @@ mod tests {
             (502, "<html><p>Bad gateway".into(), Some(Kind::Transient)),
             (429, String::new(), Some(Kind::Transient)),
             (400, error("RequestTimeout", ""), Some(Kind::Transient)),
-            (400, error("ExpiredToken", ""), Some(Kind::Permanent)),
+            (400, error("ExpiredToken", ""), Some(Kind::Unauthenticated)),
+            (401, String::new(), Some(Kind::Unauthenticated)),
             (301, error("PermanentRedirect", ""), Some(Kind::Permanent)),
             (501, error("NotImplemented", ""), Some(Kind::Permanent)),
             (404, error("NoSuchBucket", ""), Some(Kind::Permanent)),
@@ -202,6 +225,21 @@ mod tests {
             (200, deleted(&["InternalError"]), Some(Kind::Transient)),
         ] {
             assert_eq!(failure(status, &body).map(|it| it.kind), kind, "{status} {body}");
+        }
+    }
+
+    #[test]
+    fn azures_reason_is_quoted_without_the_time_or_the_signed_request() {
+        for (reason, rest) in [
+            ("Start [Mon] - Expiry [Tue]", " - Current [Wed]"),
+            ("Signature did not match.", " String to sign used was rwdl"),
+        ] {
+            let tag = "AuthenticationErrorDetail";
+            let body = format!("<Error><Code>Failed</Code><{tag}>{reason}{rest}</{tag}></Error>");
+            assert_eq!(
+                failure(403, &body).unwrap().text,
+                format!("403 Forbidden: Failed {reason}")
+            );
         }
     }
 

@@ -9,15 +9,22 @@ use super::transport::{Transport, retries};
 use archiver::Fault;
 
 pub(super) const ENDPOINT: &str = "https://storage.googleapis.com";
+/// Without a key, `object_store` prefers this file to the metadata service.
+pub(super) const GCLOUD_FILE_ADVICE: &str = "; remove \
+    ~/.config/gcloud/application_default_credentials.json to use the machine's or pod's identity, \
+    or set backup.credentials to a service account's JSON key";
 
 /// Validates a service account's key. A parser's own errors could quote it.
 pub(super) fn secret(json: &str, source: &str) -> Result<Secret, Fault> {
-    let unusable = |why| invalid(format!("invalid Google Cloud credentials: {source} {why}"));
+    let unusable = |why: &str| invalid(format!("invalid Google Cloud credentials: {source} {why}"));
     let file: Value = serde_json::from_str(json).unwrap_or_default();
     if file["type"].as_str().is_some_and(|it| it != "service_account") {
-        return Err(unusable(
-            "has an unsupported type; use a service account's key, or backup.instance_credentials",
-        ));
+        let setting = source.rsplit(' ').next().unwrap_or(source);
+        return Err(unusable(&format!(
+            "has an unsupported type; use a JSON key of the type service_account. On Compute \
+             Engine or GKE, you can instead unset {setting}, which takes precedence over \
+             backup.instance_credentials"
+        )));
     }
     let fields = ["private_key", "private_key_id", "client_email"].map(|name| file[name].as_str());
     let [Some(key), Some(id), Some(email)] = fields else {

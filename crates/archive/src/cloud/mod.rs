@@ -48,14 +48,29 @@ impl Prefix {
         Self { prefix: self.path(name), ..self.clone() }
     }
 
+    pub(crate) fn parent(&self) -> Self {
+        Self { prefix: self.prefix.parent().unwrap_or_default(), ..self.clone() }
+    }
+
     fn path(&self, name: &str) -> Path {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
+    /// A write-once bucket rejects the retry of an upload whose response was lost. Its error may be
+    /// that of any missing permission, so only the stored content shows whether the upload is done.
     pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
         let steps = content.chunks(UPLOAD_STEP).map(|step| content.slice_ref(step));
         let stored = self.connection.client()?.store.put(&self.path(name), steps.collect()).await;
-        stored.map(drop).map_err(|error| self.failed("write to", &error))
+        let Err(error) = stored else { return Ok(()) };
+        let fault = self.failed("write to", &error);
+        if classify(&error).0 != Kind::Permanent {
+            return Err(fault);
+        }
+        match self.get(name).await {
+            Ok(existing) if *content == existing => Ok(()),
+            Ok(_) => Err(Fault::corrupt(name, format!("it cannot be replaced: {fault}"))),
+            Err(_) => Err(fault),
+        }
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
@@ -64,7 +79,7 @@ impl Prefix {
             (Kind::ColdStorage, why) => {
                 Fault::Corrupt { object: name.into(), why: format!("is in cold storage ({why})") }
             }
-            (Kind::Transient | Kind::Permanent, _) => {
+            (Kind::Transient | Kind::Permanent | Kind::Unauthenticated, _) => {
                 self.failed(&format!("read {name} from"), &error)
             }
         };
@@ -105,6 +120,10 @@ impl Prefix {
         self.connection.transport.has_responded()
     }
 
+    pub(crate) fn sas_expires_ms(&self) -> Option<u64> {
+        self.connection.sas_expires_ms()
+    }
+
     pub(crate) async fn children(&self) -> Result<Vec<String>, Fault> {
         let found = self.connection.client()?.store.list_with_delimiter(Some(&self.prefix)).await;
         let prefixes = found.map_err(|error| self.failed("list", &error))?.common_prefixes;
@@ -143,7 +162,8 @@ impl Prefix {
             None => format!("cannot {request}: {why}"),
         };
         let has_new_keys = access.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
-        if kind == Kind::Transient || has_new_keys {
+        let gets_new_token = kind == Kind::Unauthenticated && self.connection.discard_token();
+        if kind == Kind::Transient || has_new_keys || gets_new_token {
             Fault::Unavailable(why)
         } else {
             Fault::Denied(why)

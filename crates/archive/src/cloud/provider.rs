@@ -27,6 +27,24 @@ pub(super) enum Secret {
     Google(String),
 }
 
+impl Secret {
+    /// Whether requests carry a temporary token that the client obtains with this secret.
+    pub(super) fn yields_tokens(&self) -> bool {
+        match self {
+            Self::S3 { .. } => false,
+            Self::Azure(login) => login.is_application(),
+            Self::Google(_) => true,
+        }
+    }
+
+    pub(super) fn sas_expires_ms(&self) -> Option<u64> {
+        match self {
+            Self::Azure(login) => login.sas_expires_ms(),
+            Self::S3 { .. } | Self::Google(_) => None,
+        }
+    }
+}
+
 /// The settings that only one provider has.
 #[derive(Debug)]
 pub(super) enum Options {

@@ -39,6 +39,7 @@ pub(super) fn retries() -> RetryConfig {
 pub(super) struct Transport {
     http: reqwest::Client,
     has_responded: Arc<AtomicBool>,
+    was_authenticated: Arc<AtomicBool>,
 }
 
 impl Transport {
@@ -63,18 +64,24 @@ impl Transport {
         {
             built = builder().tls_backend_preconfigured(tls).build();
         }
-        built.map(|http| Self { http, has_responded: Arc::default() }).map_err(|error| {
+        let http = built.map_err(|error| {
             Fault::Config(format!(
                 "cannot create the {} client: {}; install the package ca-certificates, or set \
                  AWS_CA_BUNDLE or backup.ca_bundle",
                 access.provider.name(),
                 root_cause(&error)
             ))
-        })
+        })?;
+        Ok(Self { http, has_responded: Arc::default(), was_authenticated: Arc::default() })
     }
 
     pub(super) fn has_responded(&self) -> bool {
         self.has_responded.load(Ordering::Relaxed)
+    }
+
+    /// Whether the storage service has accepted any request.
+    pub(super) fn was_authenticated(&self) -> bool {
+        self.was_authenticated.load(Ordering::Relaxed)
     }
 
     /// Turns every error response into a [`Failure`].
@@ -84,6 +91,7 @@ impl Transport {
         let is_bulk_delete =
             request.method() == Method::POST && request.uri().query() == Some("delete");
         let wants_token = request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds");
+        let also_transient = transient_metadata_statuses(&request);
         let mut received = self.send(request).await?;
         self.has_responded.store(true, Ordering::Relaxed);
         let status = received.status();
@@ -104,6 +112,9 @@ impl Transport {
                 }
                 if is_bulk_delete && status == StatusCode::NOT_FOUND {
                     failure.kind = Kind::Permanent;
+                }
+                if also_transient.contains(&status.as_u16()) {
+                    failure.kind = Kind::Transient;
                 }
                 return Err(failure);
             }
@@ -141,6 +152,19 @@ impl Transport {
     }
 }
 
+/// What a metadata service's documentation says to retry, besides 429 and 5xx.
+fn transient_metadata_statuses(request: &HttpRequest) -> &'static [u16] {
+    if request.headers().contains_key("metadata") {
+        // Azure's service is being updated, which takes up to 70 s.
+        &[404, 410]
+    } else if request.headers().contains_key("x-aws-ec2-metadata-token") {
+        // EC2's session has expired. The next operation begins a new one.
+        &[401]
+    } else {
+        &[]
+    }
+}
+
 /// The deadline after another `bytes` were handed to the socket, where they may wait behind others.
 fn extended(deadline: Instant, now: Instant, bytes: usize) -> Instant {
     let drained = deadline.max(now + STALL) + time_to_drain(bytes);
@@ -172,6 +196,9 @@ impl HttpService for Transport {
             let kind = if kind == Kind::Transient { kind } else { Kind::Permanent };
             Failure { kind, text: format!("cannot get the instance's credentials: {text}") }
         });
+        if is_for_storage && response.is_ok() {
+            self.was_authenticated.store(true, Ordering::Relaxed);
+        }
         Ok(response?)
     }
 }
