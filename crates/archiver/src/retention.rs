@@ -51,8 +51,11 @@ pub(crate) fn expired(inventory: &Inventory, base: u64) -> Expired {
     let claims = claims.filter(|(_, claim)| claim.position < base && Some(claim.sequence) < newest);
     let notes = inventory.outdated.iter().filter(|(_, position)| **position < base);
     let claims = claims.map(|(name, _)| name).chain(notes.map(|(name, _)| name));
+    let mut manifests: Vec<_> = manifests.filter(|name| is_older("full", name)).cloned().collect();
+    // A bucket's retention policy releases the oldest first.
+    manifests.sort_unstable();
     Expired {
-        manifests: manifests.filter(|name| is_older("full", name)).cloned().collect(),
+        manifests,
         data: parts.chain(segments).chain(corrupt).chain(claims).cloned().collect(),
     }
 }
