@@ -1,6 +1,7 @@
-"""Backups to buckets as companies have them:  python3 -m tests.archive.buckets PATH_TO_MMAPD [--slow]
+"""Backups to buckets as companies have them:  python3 -m tests.archive.buckets PATH_TO_MMAPD [--slow|--write-once]
 
 --slow runs the checks that take longer than the timeout for a stalled request, instead of the others.
+--write-once makes every proxy a write-once bucket that loses responses.
 """
 
 import base64
@@ -14,6 +15,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.archive.cloud_services import Call, Reply, Service
 from tests.archive.harness import (
     DOMAIN,
     KEY_ID,
@@ -60,9 +62,9 @@ class Site:
         assert done.returncode == code, f"{command} exited with {done.returncode}:\n{done.stdout}"
         return done.stdout
 
-    def restored(self, url: str, env: Variables) -> dict[str, str]:
+    def restored(self, url: str, env: Variables, *options: str) -> dict[str, str]:
         cluster = Mmapd(self.binary)
-        self.execute(*restore_command(cluster, 0, url), env=env)
+        self.execute(*restore_command(cluster, 0, url, *options), env=env)
         with cluster:
             return {item["key"]: item["value"] for item in read(cluster, "/v1/keys")["items"]}
 
@@ -198,6 +200,42 @@ def backups_continue_with_keys_that_may_not_delete(site: Site) -> None:
         assert site.restored(url, site.access(proxy)) == {"color": "red"}
 
 
+def lost_responses_do_not_stop_backups_to_a_write_once_bucket(site: Site) -> None:
+    url = "s3://backups/write-once"
+    with Proxy(site.directory) as proxy:
+        proxy.write_once = True
+        with Mmapd(site.binary, settings=site.access(proxy) | FAST | {"MMAPD_BACKUP__URL": url}) as cluster:
+            for color in ("blue", "red"):
+                put(cluster, "color", color)
+                archived(cluster)
+        assert {key.split("/")[-2] for key in proxy.stored} >= {"claims", "full", "log", "parts"}
+        assert site.restored(url, site.access(proxy)) == {"color": "red"}
+
+
+def a_restore_replaces_rejected_instance_credentials(site: Site) -> None:
+    url = "s3://backups/instance"
+    key_ids = ["next-id", KEY_ID]
+
+    def serve_metadata(call: Call) -> Reply:
+        if not call.path.endswith("/role"):
+            return Reply(200, b"session" if call.method == "PUT" else b"role")
+        key_id = key_ids.pop() if len(key_ids) > 1 else key_ids[0]
+        keys = {"AccessKeyId": key_id, "SecretAccessKey": KEYS[key_id], "Token": "", "Expiration": "2099-01-01T00:00:00Z"}
+        return Reply(200, json.dumps(keys).encode())
+
+    with Proxy(site.directory) as proxy, Service(serve_metadata) as metadata:
+        with Mmapd(site.binary, settings=site.access(proxy) | FAST | {"MMAPD_BACKUP__URL": url}) as cluster:
+            put(cluster, "color", "blue")
+            archived(cluster)
+        faults = [Reply(401)]
+        metadata.rule = lambda it: faults.pop() if faults and it.method == "GET" else None
+        proxy.rule = lambda it: Fault(400, "ExpiredToken") if it.key_id == KEY_ID and "/parts/" in it.key else None
+        env = site.access(proxy) | {"MMAPD_BACKUP__INSTANCE_CREDENTIALS": "true", "AWS_METADATA_ENDPOINT": metadata.url}
+        site.execute("env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY",
+                     site.binary, "backups", "verify", f"--from={url}", env=env)
+        assert proxy.requests[-1].key_id == "next-id" and not faults
+
+
 def plain_http_needs_no_ca_and_loopback_no_proxy(site: Site) -> None:
     url = "s3://backups/plain"
     without_cas = {"SSL_CERT_FILE": "/dev/null", "SSL_CERT_DIR": str(site.directory / "none")}
@@ -240,7 +278,9 @@ def main() -> None:
     isolate("tests.archive.buckets")
     checks = [a_strict_bucket_works_for_the_cluster_and_every_command,
               errors_are_explained_and_only_transient_ones_are_retried,
-              backups_continue_with_keys_that_may_not_delete, plain_http_needs_no_ca_and_loopback_no_proxy]
+              backups_continue_with_keys_that_may_not_delete, plain_http_needs_no_ca_and_loopback_no_proxy,
+              lost_responses_do_not_stop_backups_to_a_write_once_bucket, a_restore_replaces_rejected_instance_credentials]
+    Proxy.write_once = "--write-once" in sys.argv
     if "--slow" in sys.argv:
         checks = [an_object_may_take_longer_than_the_timeout, a_stalled_download_is_abandoned]
     with tempfile.TemporaryDirectory() as directory, SeaweedFs(Path(directory)), ThreadPoolExecutor() as pool:

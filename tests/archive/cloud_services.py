@@ -96,7 +96,8 @@ class Handler(BaseHTTPRequestHandler):
         # `self.path` would hide a doubled slash.
         call = Call(self.command, self.requestline.split()[1], headers, body)
         self.server.calls.append(call)
-        lacks_length = "transfer-encoding" in headers or call.method == "PUT" and "content-length" not in headers
+        is_upload = call.method == "PUT" and call.path != "/latest/api/token"
+        lacks_length = "transfer-encoding" in headers or is_upload and "content-length" not in headers
         reply = Reply(411) if lacks_length else self.server.rule(call) or self.server.serve(call)
         self.send_response_only(reply.status)
         for name, value in (reply.headers | {"content-length": str(len(reply.body))}).items():
@@ -107,15 +108,40 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = respond
 
 
+class WriteOnce:
+    """Adds a retention policy to a storage service, and loses the response to each upload that it stores."""
+
+    def __init__(self, serve: Callable[[Call], Reply], *, is_azure: bool) -> None:
+        self.serve = serve
+        self.refusal = error(409, "BlobImmutableDueToPolicy") if is_azure else error(403, "RetentionPolicyNotMet")
+        #: The paths of the objects, oldest first.
+        self.stored: list[str] = []
+        #: The objects whose retention period is over. They can be deleted, but not overwritten.
+        self.released: set[str] = set()
+
+    def __call__(self, call: Call) -> Reply:
+        is_forbidden = call.method == "PUT" or call.method == "DELETE" and call.path not in self.released
+        if is_forbidden and call.path in self.stored:
+            return self.refusal
+        reply = self.serve(call)
+        if reply.status < 300 and call.method == "DELETE":
+            self.stored.remove(call.path)
+        if reply.status < 300 and call.method == "PUT":
+            self.stored.append(call.path)
+            return error(500, "OperationTimedOut")
+        return reply
+
+
 def install_azurite() -> None:
     if not AZURITE.exists():
         run("npm", "install", "--prefix", AZURITE.parents[2], "--ignore-scripts", "--no-audit", "--no-fund",
             f"azurite@{AZURITE_VERSION}")
 
 
-def sas(permissions: str) -> str:
+def sas(permissions: str, days: int = 365) -> str:
     """A token for the container `backups`, as the portal shows it."""
-    fields = {"sp": permissions, "se": "2099-01-01T00:00:00Z", "sv": "2019-12-12", "sr": "c"}
+    expiry = time.strftime("%FT%TZ", time.gmtime(time.time() + days * 86400))
+    fields = {"sp": permissions, "se": expiry, "sv": "2019-12-12", "sr": "c"}
     signed = [permissions, "", fields["se"], f"/blob/{ACCOUNT}/backups", "", "", "", fields["sv"], "c", *[""] * 6]
     signature = hmac.digest(base64.b64decode(ACCOUNT_KEY), "\n".join(signed).encode(), "sha256")
     return urlencode(fields | {"sig": base64.b64encode(signature).decode()})

@@ -1,4 +1,7 @@
-"""Backups to Azurite or a mock of Google Cloud Storage:  python3 -m tests.archive.clouds PATH_TO_MMAPD azure|google"""
+"""Backups to Azurite or a mock of Google Cloud Storage:  python3 -m tests.archive.clouds PATH_TO_MMAPD azure|google
+
+With a final --write-once, the bucket has a retention policy and loses responses.
+"""
 
 import json
 import sys
@@ -16,6 +19,7 @@ from tests.archive.cloud_services import (
     GoogleStorage,
     Reply,
     Service,
+    WriteOnce,
     azurite,
     error,
     install_azurite,
@@ -24,10 +28,12 @@ from tests.archive.cloud_services import (
     service_account,
 )
 from tests.archive.harness import archived, endpoints, isolate, read
-from tests.support.nodes import ManagedCluster, Mmapd, wait_for
+from tests.archive.memory import ENCRYPTED, PRIVATE_KEY
+from tests.support.nodes import ManagedCluster, Mmapd, get, wait_for
 
 INSTANCE = {"MMAPD_BACKUP__INSTANCE_CREDENTIALS": "true"}
 APPLICATION = {"AZURE_CLIENT_ID": "client", "AZURE_TENANT_ID": "tenant"}
+WRITE_ONCE = "--write-once" in sys.argv
 
 
 @dataclass(frozen=True)
@@ -113,7 +119,8 @@ def enabling_tests_a_listing_with_an_offset(cloud: Cloud) -> None:
         wait_for(lambda: (it := read(node, "/v1/status"))["rules"] == it["knows_rules"], "settings can be stored")
         enable = ["backups", "enable", endpoints(node)]
         has(cloud.mmapd(*enable, f"{cloud.bucket}/offset", env={}, code=1), "omits objects from a listing with an offset")
-        assert [it.method for it in cloud.storage.calls if it.method != "GET"] == ["PUT", "DELETE"]
+        uploads = ["PUT", "PUT"] if WRITE_ONCE else ["PUT"]
+        assert [it.method for it in cloud.storage.calls if it.method != "GET"] == [*uploads, "DELETE"]
         output = cloud.mmapd(*enable, f"{cloud.bucket}?sv=1&sig=hunter2", env={}, code=1)
         assert "hunter2" not in output + node.log(0).read_text(), output
         assert not read(node, "/v1/backups")["url"]
@@ -147,6 +154,88 @@ def expired_objects_are_deleted_unless_a_policy_forbids_it(cloud: Cloud) -> None
         log = node.log(0).read_text()
         assert "404 Not Found" not in log, log
     assert cloud.site.restored(url, cloud.env) == {"color": "blue"}
+
+
+def a_write_once_bucket_is_filled_repaired_and_pruned(cloud: Cloud) -> None:
+    url = f"{cloud.bucket}/write-once"
+    bucket = cloud.storage.serve = WriteOnce(cloud.storage.serve, is_azure=cloud.is_azure)
+    expiry = {"MMAPD_BACKUP__RETENTION": "300ms", "MMAPD_BACKUP__VERIFY_INTERVAL": "300ms"}
+
+    def stored(directory: str) -> list[str]:
+        return [it for it in bucket.stored.copy() if f"/{directory}/" in it]
+
+    with Mmapd(cloud.site.binary, settings=cloud.env | FAST | expiry) as node:
+        wait_for(lambda: (it := read(node, "/v1/status"))["rules"] == it["knows_rules"], "settings can be stored")
+        enable = ["backups", "enable", endpoints(node), url]
+        # A rejected upload counts only if the bucket has its content.
+        cloud.storage.rule = lambda it: bucket.refusal if it.method == "PUT" else None
+        has(cloud.mmapd(*enable, env={}, code=1), "cannot write to")
+        cloud.storage.rule = lambda it: replace(bucket(it), body=b"other") if it.method == "GET" else None
+        has(cloud.mmapd(*enable, env={}, code=1), "cannot be replaced")
+        cloud.storage.rule = lambda _: None
+        cloud.mmapd(*enable, env={})
+        archived(node)
+
+        part, first_backup = stored("parts")[-1], {*stored("parts"), *stored("full")}
+        cloud.storage.rule = lambda it: replace(bucket(it), body=b"rot") if (it.method, it.path) == ("GET", part) else None
+        wait_for(lambda: set(stored("full")) - first_backup, "a new full backup replaces the corrupt one")
+        archived(node)
+        second_backup = {*stored("parts"), *stored("full")} - first_backup
+        cloud.mmapd("backups", "now", endpoints(node), env={})
+
+        def is_second_expired() -> bool:
+            put(node, "color", "blue")
+            return any(it.method == "DELETE" and it.path in second_backup for it in cloud.storage.calls)
+
+        wait_for(is_second_expired, "the leader tries to delete both backups")
+        bucket.released = first_backup
+        wait_for(lambda: part not in bucket.stored, "the first backup is pruned, although the second is locked")
+        archived(node)
+    assert cloud.site.restored(url, cloud.env) == {"color": "blue"}
+
+
+def an_encrypted_archive_can_be_restored(cloud: Cloud) -> None:
+    url = cloud.back_up("encrypted", cloud.keys | ENCRYPTED)
+    assert cloud.site.restored(url, cloud.env, "--identity", cloud.file("identity", PRIVATE_KEY)) == {"color": "blue"}
+
+
+def a_rejected_token_is_replaced(cloud: Cloud) -> None:
+    url, env = f"{cloud.bucket}/rejected", cloud.addresses | APPLICATION | INSTANCE
+    rejection = error(401, "InvalidAuthenticationInfo")
+    with Mmapd(cloud.site.binary, settings=env | FAST | {"MMAPD_BACKUP__URL": url}) as node:
+        archived(node)
+        issued = len(cloud.tokens.calls)
+        cloud.storage.rule = lambda it: rejection if it.method == "PUT" and len(cloud.tokens.calls) == issued else None
+        put(node, "color", "blue")
+        archived(node)
+
+    # A restore continues too, even if the metadata service is being updated.
+    cloud.tokens.calls.clear()
+    faults = [Reply(404), Reply(410)] if cloud.is_azure else [Reply(429), Reply(503)]
+    cloud.tokens.rule = lambda _: faults.pop() if faults and len(cloud.tokens.calls) > 1 else None
+    cloud.storage.rule = lambda it: rejection if faults and "/parts/" in it.path else None
+    assert cloud.site.restored(url, env) == {"color": "blue"} and not faults
+    cloud.storage.rule = lambda _: rejection
+    output = cloud.site.failed_restore(url, env, 74)
+    assert "401" in output and "retrying" not in output, f"an identity that never worked is not retried: {output}"
+
+
+def an_expiring_sas_token_is_reported_until_it_is_replaced(cloud: Cloud) -> None:
+    def write_token(days: int) -> str:
+        return cloud.file("keys", f"AZURE_STORAGE_SAS_TOKEN={sas('rwdl', days)}")
+
+    settings = {"MMAPD_BACKUP__URL": f"{cloud.bucket}/sas", "MMAPD_BACKUP__CREDENTIALS": write_token(3)}
+    with Mmapd(cloud.site.binary, settings=cloud.addresses | FAST | settings) as node:
+        def health() -> str:
+            return json.dumps(read(node, "/v1/cluster/health"))
+
+        wait_for(lambda: "SAS token expires in 2 days" in health(), "the expiry is announced")
+        wait_for(lambda: b"mmapd_expiring_tokens 1" in get(f"{node.urls[0]}/metrics"), "the alert's metric counts it")
+        write_token(-3)
+        wait_for(lambda: "SAS token expired 3 days ago" in health(), "the expiry is reported")
+        write_token(30)
+        wait_for(lambda: "SAS token" not in health(), "the finding is gone")
+        archived(node)
 
 
 def errors_are_explained_and_only_transient_ones_are_retried(cloud: Cloud) -> None:
@@ -198,7 +287,7 @@ def an_identity_is_used_only_on_request(cloud: Cloud) -> None:
             "invalid_client: AADSTS7000215: *** is invalid.")
     else:
         cloud.mmapd("backups", f"--from={url}", env={"GOOGLE_APPLICATION_CREDENTIALS": cloud.file("keys", cloud.files[0])})
-    cloud.tokens.rule = lambda _: Reply(404)
+    cloud.tokens.rule = lambda _: Reply(400 if cloud.is_azure else 404)
     has(cloud.site.failed_restore(url, cloud.addresses | INSTANCE, 74), "cannot get the instance's credentials")
 
 
@@ -217,7 +306,9 @@ def mistakes_are_rejected_without_being_quoted(cloud: Cloud) -> None:
              ({"AZURE_FEDERATED_TOKEN_FILE": "hunter2"}, "needs AZURE_CLIENT_ID")]
     google = [({url: "gcs://backups"}, "gs://BUCKET/PREFIX"),
               ({key: '"hunter2"'}, "not a service account's JSON key"),
-              ({key: '{"type": "external_account"}'}, "unsupported type"),
+              ({key: '{"type": "external_account"}'}, f"unset {key}, which"),
+              ({"GOOGLE_APPLICATION_CREDENTIALS": cloud.file("user", '{"type": "hunter2"}')},
+               "unset GOOGLE_APPLICATION_CREDENTIALS, which"),
               ({key: '{"private_key": "hunter2", "private_key_id": "", "client_email": ""}'}, "no valid RSA key"),
               ({"GOOGLE_APPLICATION_CREDENTIALS": '{"private_key": "hunter2"}'}, "cannot read the file")]
     both = [({"MMAPD_BACKUP__ENDPOINT": f"{cloud.endpoint}?sig=hunter2"}, "must not contain credentials"),
@@ -230,12 +321,20 @@ def mistakes_are_rejected_without_being_quoted(cloud: Cloud) -> None:
 
 
 def check_all(site: Site, bucket: str, serve: Callable[[Call], Reply], files: list[str], keys: dict[str, str]) -> None:
-    for check in (mistakes_are_rejected_without_being_quoted, enabling_tests_a_listing_with_an_offset,
-                  errors_are_explained_and_only_transient_ones_are_retried, an_identity_is_used_only_on_request,
-                  expired_objects_are_deleted_unless_a_policy_forbids_it,
-                  a_cluster_rotates_its_keys_and_every_command_reads_the_archive):
+    is_azure = bucket.startswith("az:")
+    checks = [mistakes_are_rejected_without_being_quoted, enabling_tests_a_listing_with_an_offset,
+              errors_are_explained_and_only_transient_ones_are_retried, an_identity_is_used_only_on_request,
+              a_rejected_token_is_replaced, a_cluster_rotates_its_keys_and_every_command_reads_the_archive]
+    if WRITE_ONCE:
+        serve = WriteOnce(serve, is_azure=is_azure)
+        checks.append(an_encrypted_archive_can_be_restored)
+    else:
+        checks += [expired_objects_are_deleted_unless_a_policy_forbids_it, a_write_once_bucket_is_filled_repaired_and_pruned]
+    if is_azure:
+        checks.append(an_expiring_sas_token_is_reported_until_it_is_replaced)
+    for check in checks:
         with Service(serve) as storage, Service(issue_token) as tokens:
-            endpoint = f"{storage.url}/{ACCOUNT}" if bucket.startswith("az:") else storage.url
+            endpoint = f"{storage.url}/{ACCOUNT}" if is_azure else storage.url
             check(Cloud(site, bucket, storage, endpoint, tokens, files, keys))
         print(check.__name__.replace("_", " "))
 
@@ -252,7 +351,7 @@ def check_google(site: Site) -> None:
 
 
 def main() -> None:
-    _, binary, cloud = sys.argv
+    binary, cloud = sys.argv[1:3]
     check = {"azure": check_azure, "google": check_google}[cloud]
     isolate("tests.archive.clouds", install_azurite if cloud == "azure" else lambda: None)
     with tempfile.TemporaryDirectory() as directory:

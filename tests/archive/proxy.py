@@ -82,6 +82,9 @@ class Server(ThreadingHTTPServer):
 class Proxy(Server):
     """With `certificates`, a directory from `create_certificates`, it serves HTTPS."""
 
+    #: Rejects overwrites and deletions, and loses the response to each upload that it stores.
+    write_once = False
+
     def __init__(self, certificates: Path | None = None) -> None:
         super().__init__(Forwarder)
         #: Seconds that each request waits.
@@ -97,6 +100,7 @@ class Proxy(Server):
         #: The bucket must be in the host name.
         self.virtual_hosts = False
         self.requests: list[Request] = []
+        self.stored: set[str] = set()
         self.tls = None
         if certificates:
             self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -154,6 +158,8 @@ class Forwarder(BaseHTTPRequestHandler):
         body = b"".join(self.paced(self.rfile.read(min(STEP, length - at))) for at in range(0, length, STEP))
         time.sleep(self.server.latency)
         fault = self.server.policy(request) or self.server.rule(request)
+        if self.server.write_once and (action == "DELETE" or action == "PUT" and key in self.server.stored):
+            fault = fault or Fault(200 if action == "DELETE" else 403, "AccessDenied", "The object is immutable.")
         if fault == DISCONNECT:
             self.close_connection = True
         elif fault and fault != STALL:
@@ -161,6 +167,10 @@ class Forwarder(BaseHTTPRequestHandler):
         else:
             self.upstream.request(self.command, self.path, body, self.without_encryption(headers))
             response = self.upstream.getresponse()
+            if self.server.write_once and action == "PUT" and response.status == 200:
+                self.server.stored.add(key)
+                self.close_connection = True
+                return
             self.respond(response.status, response.getheaders(), response.read(), stalls=fault == STALL)
 
     do_GET = do_PUT = do_POST = do_DELETE = forward
