@@ -178,6 +178,10 @@ podAnnotations: {}
 jobs:
   podLabels: {}
   podAnnotations: {}
+  # Add limits.cpu if a ResourceQuota requires it.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 256Mi}
 
 # On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:

@@ -39,9 +39,13 @@ containers:
     {{- with $.envFrom }}
     envFrom: [{configMapRef: {name: {{ . }}}}]
     {{- end }}
+    {{- with (.Values.jobs).resources }}
+    resources: {{ toJson . }}
+    {{- else }}
     resources:
       requests: {cpu: 10m, memory: 32Mi}
       limits: {memory: 256Mi}
+    {{- end }}
     volumeMounts:
       - {name: tls, mountPath: /etc/mmapd/tls, readOnly: true}
       {{- if $.sources }}
