@@ -64,6 +64,8 @@ class Kubelet:
         self.workers: dict[str, Pod] = {}
         # Pods with these namespaces and names stay Pending, without an address.
         self.unschedulable: set[tuple[str, str]] = set()
+        # So do pods whose label `hold` has one of these values.
+        self.held: set[str] = set()
         cluster.call("POST", "/api/v1/nodes", named(NODE))
         background(self.schedule)
 
@@ -71,7 +73,8 @@ class Kubelet:
         while True:
             for uid, pod in self.pods.objects.items():
                 fits = (pod["metadata"]["namespace"], pod["metadata"]["name"]) not in self.unschedulable
-                if uid not in self.workers and fits and all(self.claimed(pod).values()):
+                is_held = pod["metadata"].get("labels", {}).get("hold") in self.held
+                if uid not in self.workers and fits and not is_held and all(self.claimed(pod).values()):
                     self.workers[uid] = Pod(self, pod)
                     background(self.workers[uid].run)
             time.sleep(0.1)
@@ -270,14 +273,11 @@ class Pod:
                 if token := part.get("serviceAccountToken"):
                     files[token["path"]] = self.token(token.get("audience", ""))
                 else:
-                    files |= self.config_map(part["configMap"]["name"])
+                    files |= select(self.config_map(part["configMap"]["name"]), part["configMap"])
         else:
             source = volume["configMap"]
             files = self.config_map(source["name"])
-        if "items" in source:
-            if absent := {item["key"] for item in source["items"]} - files.keys():
-                raise Missing(f"keys {absent}")
-            files = {item["path"]: files[item["key"]] for item in source["items"]}
+        files = select(files, source)
         folder = self.folder / f"volume-{volume['name']}"
         if self.projected.get(volume["name"]) != files:
             self.projected[volume["name"]] = files
@@ -359,6 +359,15 @@ class Pod:
     def signal(self, number: int) -> None:
         with suppress(FileNotFoundError, ProcessLookupError, ValueError):
             os.kill(int((self.folder / "pid").read_text()), number)
+
+
+def select(files: dict[str, bytes], source: Any) -> dict[str, bytes]:
+    """Applies a volume source's `items`."""
+    if "items" not in source:
+        return files
+    if absent := {item["key"] for item in source["items"]} - files.keys():
+        raise Missing(f"keys {absent}")
+    return {item["path"]: files[item["key"]] for item in source["items"]}
 
 
 def project(folder: Path, files: dict[str, bytes], mode: int, group: int) -> None:

@@ -607,6 +607,48 @@ def disable_released_access(release: Release) -> None:
     release.helm("uninstall", NAME, "--wait")
 
 
+def supersede_failed_upgrades(release: Release) -> None:
+    """The Jobs of failed upgrades, with the chart 0.5.0 and with this one, run after a later upgrade's Job."""
+
+    def access(*names: str) -> dict[str, object]:
+        return {"enabled": True, "serviceAccounts": [{"name": name, "prefixes": [f"{name}/"]} for name in names]}
+
+    def granted() -> set[str]:
+        return set(re.findall(rf"k8s:{release.namespace}:(\w+)", release.mmapctl("role", "ls")))
+
+    def has_run(job: str) -> bool:
+        return any("exited with" in log.read_text() for log in LOGS.glob(f"{release.namespace}-{job}-*.log"))
+
+    wait = "--wait", "--wait-for-jobs"
+    released = released_chart(release, "0.5.0")
+    release.install(1, released, image={"tag": VERSION}, access=access("web"))
+    for chart, account in (released, "second"), (tools.CHART, "third"):
+        release.kubelet.held.add(account)
+        values = {"access": access(f"not-{account}"), "jobs": {"podLabels": {"hold": account}}}
+        failure(partial(release.helm, "upgrade", NAME, chart, "--reuse-values", "--values=-", *wait, "--timeout=1s",
+                        typed=json.dumps(values)))
+        [job] = re.findall(r"kind: Job\nmetadata:\n  name: (.*)", release.helm("get", "manifest", NAME))
+        release.upgrade(*wait, access=access(account))
+        assert granted() == {account} and not has_run(job)
+        release.kubelet.held.clear()
+        release.wait(partial(has_run, job), "the failed upgrade's Job has run")
+        assert granted() == {account}
+        release.kubectl("delete", f"job/{job}", "--cascade=foreground")
+    release.helm("rollback", NAME, 1, *wait)
+    release.settle(1)
+    release.wait(lambda: granted() == {"web"}, "the rollback restores the first list")
+
+    # Kubernetes rejects the claim template, so Helm creates the new Job but keeps the finished one.
+    release.upgrade(*wait)
+    assert "Forbidden" in failure(lambda: release.upgrade(access=access("rejected"), storage={"size": "20Gi"}))
+    release.wait(lambda: granted() == {"rejected"}, "the failed upgrade's list is applied")
+    [cleanup] = re.findall(r"kubectl (delete .*mmapd-access.*)", (ROOT / "docs/kubernetes.md").read_text())
+    release.kubectl(*cleanup.split())
+    release.helm("rollback", NAME, *wait)
+    release.wait(lambda: granted() == {"web"}, "the rollback restores the earlier list")
+    release.helm("uninstall", NAME, "--wait")
+
+
 SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "whole-life": (whole_life, tools.HELM_4),
     "etcd-with-password": (etcd_with_password, tools.HELM_3),
@@ -616,6 +658,8 @@ SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "rollback": (roll_back_a_stopped_cluster, tools.HELM_4),
     "rollback-to-open": (roll_back_to_open, tools.HELM_3),
     "service-accounts": (log_in_with_a_service_account, tools.HELM_4),
+    "failed-upgrades-3": (supersede_failed_upgrades, tools.HELM_3),
+    "failed-upgrades-4": (supersede_failed_upgrades, tools.HELM_4),
     "credentials": (replace_credentials, tools.HELM_3),
     "files": (restore_files, tools.HELM_4),
     "earlier-point": (recover_to_an_earlier_point, tools.HELM_3),

@@ -40,7 +40,8 @@ EVERYTHING = {
     "nodeSelector": {"disk": "ssd"}, "tolerations": [{"key": "store", "operator": "Exists"}],
     "podLabels": {"team": "a"}, "podAnnotations": {"a": "b"}, "extraEnv": [{"name": "MMAPD_CACERT", "value": "/own"}],
     "commonLabels": {"cost": "1", "release": "common", "app.kubernetes.io/name": "other"},
-    "jobs": {"podLabels": {"team": "jobs"}}, "initContainers": [{"name": "first", "image": "first"}],
+    "jobs": {"podLabels": {"team": "jobs"}, "resources": {"limits": {"cpu": "1"}}},
+    "initContainers": [{"name": "first", "image": "first"}],
     "serviceAccountName": "kv", "serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": "a"}},
     "affinity": {"podAntiAffinity": {REQUIRED: [ZONE]}, "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{}]}}},
     "topologySpreadConstraints": [ZONE | {"maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}],
@@ -214,6 +215,8 @@ def check_platform_values() -> None:
     for job in jobs:
         assert job["spec"]["affinity"].keys() == {"nodeAffinity"} and "serviceAccountName" not in job["spec"]
         assert job["metadata"]["labels"]["team"] == "jobs"
+    for one in *jobs, objects["Pod", "shop-mmapd-health"]:
+        assert one["spec"]["containers"][0]["resources"]["limits"] == {"cpu": "1", "memory": "256Mi"}
     assert {"ports": [{"port": 15008}]} in objects["NetworkPolicy", "shop-mmapd"]["spec"]["ingress"]
     certificate = objects["Certificate", "shop-mmapd"]["spec"]
     assert certificate["commonName"] in certificate["dnsNames"]
@@ -360,6 +363,40 @@ def check_access() -> None:
         assert objects["ConfigMap", "shop-mmapd-ca.crt"]["data"] == {"ca.crt": certificate}
 
 
+def check_superseded_jobs() -> None:
+    own = {"tls": {"existingSecret": "own"}}
+
+    def job(objects: Objects) -> Any:
+        [found] = [one for (kind, _), one in objects.items() if kind == "Job"]
+        return found
+
+    def finds_its_list(objects: Objects, current: Objects) -> bool:
+        pod = job(objects)["spec"]["template"]["spec"]
+        [container] = pod["containers"]
+        env = {one["name"]: current["ConfigMap", source["name"]]["data"][source["key"]]
+               for one in container["env"] if (source := one.get("valueFrom", {}).get("configMapKeyRef"))}
+        [item] = pod["volumes"][-1]["projected"]["sources"][0]["configMap"]["items"]
+        return f"/etc/mmapd/input/{item['path']}" in [expand(word, env) for word in container["args"]]
+
+    values = own | {"access": ACCESS}
+    first = render(values, "--no-hooks")
+    assert finds_its_list(first, first)
+    for is_enabled in True, False:
+        assert not finds_its_list(first, render(own | {"access": {"enabled": is_enabled}}))
+
+    # A new installation does not adopt a leftover Job.
+    leftover = job(render_upgrade(values))
+    leftover["metadata"]["uid"] = "1"
+    assert job(render_upgrade(values, leftover))["metadata"]["name"] != leftover["metadata"]["name"]
+
+    # An upgrade from a successful revision of the chart 0.5.0 lists no Jobs, and may have no defaults for `jobs`.
+    deployed = {"apiVersion": "v1", "kind": "Secret",
+                "metadata": {"name": "sh.helm.release.v1.shop.v0", "labels": {"status": "deployed"}}}
+    upgraded = render_upgrade(values | {"jobs": None}, first["ConfigMap", "shop-mmapd"] | {"data": {}}, deployed,
+                              readable={"configmaps", "jobs", "pods", "secrets", "statefulsets"})
+    assert job(upgraded)["spec"] == job(first)["spec"]
+
+
 def check_recovery() -> None:
     def init_containers(file: str, replicas: int) -> list[str]:
         download = {"name": "download", "image": "curl", "volumeMounts": [{"name": "recovery", "mountPath": "/recovery"}]}
@@ -408,6 +445,7 @@ def main() -> None:
     check_loopback_names()
     check_quorum_guard()
     check_access()
+    check_superseded_jobs()
     check_recovery()
     check_invalid_values()
     print("helm: the chart renders valid settings, and rejects invalid values")

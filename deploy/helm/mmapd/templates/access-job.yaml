@@ -6,45 +6,11 @@
   {{- fail "access.enabled needs authentication; change etcd.service" -}}
 {{- end -}}
 
-{{- $roles := dict -}}
-{{- $bindings := dict -}}
-{{- range $access.serviceAccounts -}}
-  {{- $account := printf "%s:%s" (.namespace | default $.Release.Namespace) .name -}}
-  {{- $role := printf "k8s:%s" $account -}}
-  {{- if hasKey $roles $role -}}
-    {{- fail (printf "access.serviceAccounts lists %s twice; merge the entries" $account) -}}
-  {{- end -}}
-  {{- $verbs := .verbs | default (list "read" "write" "lock" "lease") -}}
-  {{- $rights := list -}}
-  {{- if has "observe" $verbs }}{{ $rights = append $rights (dict "verbs" (list "observe")) }}{{ end -}}
-  {{- range $prefix := .prefixes -}}
-    {{- with without $verbs "observe" }}{{ $rights = append $rights (dict "verbs" . "prefix" $prefix) }}{{ end -}}
-  {{- end -}}
-  {{- $_ := set $roles $role (dict "rights" $rights) -}}
-  {{- $claims := dict "/sub" (printf "system:serviceaccount:%s" $account) -}}
-  {{- $_ := set $bindings $role (dict "issuer" "pods" "claims" $claims "roles" (list $role) "owner" (.owner | default $role)) -}}
-{{- end -}}
-{{- $document := dict "roles" $roles "bindings" $bindings -}}
-
-{{- $sources := list -}}
-{{- if $access.enabled -}}
-  {{- $issuer := dict "audience" ($access.audience | default "mmapd")
-    "keys_url" ($access.keysUrl | default "https://kubernetes.default.svc/openid/v1/jwks") -}}
-  {{- with $access.issuer -}}
-    {{- $_ := set $issuer "iss" . -}}
-  {{- else -}}
-    {{- /* The issuer differs between clouds. No server accepts this token's audience. */ -}}
-    {{- $_ := set $issuer "iss_from" "token" -}}
-    {{- $sources = list (dict "serviceAccountToken" (dict "path" "token" "audience" "mmapd.invalid")) -}}
-  {{- end -}}
-  {{- $_ := set $document "issuers" (dict "pods" $issuer) -}}
-{{- end -}}
-{{- /* A kubelet may have cached an earlier version of a ConfigMap, so its name follows its content. */ -}}
-{{- $input := printf "%s-access-%s" $name (toJson $document | sha256sum | trunc 8) -}}
+{{- $input := include "mmapd.accessConfigMap" . -}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace $name -}}
 
 {{- /* After `access` is disabled, the empty document revokes everything, until a Job has succeeded in that. */ -}}
-{{- $isNeeded := or $access.enabled
-  (lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "annotations" "mmapd-access-enabled" "" | eq "true") -}}
+{{- $isNeeded := or $access.enabled (dig "metadata" "annotations" "mmapd-access-enabled" "" $installed | eq "true") -}}
 {{- /* Only releases that have used `access` may need permission to list Jobs. Those have the empty document's ConfigMap,
        or come from the chart 0.5.0, which sets no annotation. */ -}}
 {{- if and (not $isNeeded) (or (lookup "v1" "ConfigMap" .Release.Namespace $input)
@@ -58,26 +24,60 @@
 {{- end -}}
 
 {{- if $isNeeded -}}
-{{- /* A recovery restores earlier bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
-{{- $recovery := (.Values.recovery).cluster | default "" -}}
+{{- /* Helm never deletes a failed upgrade's Job. Each attempt therefore opens the file that the release's ConfigMap
+       names, and fails unless that is the Job's own list. The name is a variable, which the kubelet reads whenever it
+       starts the container, whereas a volume lags by a minute. If its cache is outdated, the current Job retries. */ -}}
+{{- $current := dict "name" "CURRENT_LIST" "valueFrom" (dict "configMapKeyRef" (dict "name" $name "key" "access-list")) -}}
+{{- $sources := list (dict "configMap" (dict "name" $input "items" (list (dict "key" "access.json" "path" $input)))) -}}
+{{- if and $access.enabled (not $access.issuer) -}}
+  {{- /* The issuer differs between clouds. No server accepts this token's audience. */ -}}
+  {{- $sources = append $sources (dict "serviceAccountToken" (dict "path" "token" "audience" "mmapd.invalid")) -}}
+{{- end -}}
 {{- $metadata := include "mmapd.mmapctlMetadata" . -}}
 {{- $pod := dict "root" . "hosts" (list (include "mmapd.clientHost" .)) "restartPolicy" "OnFailure"
-  "arguments" (list "auth" "apply" "/etc/mmapd/input/access.json" "--prune=k8s:")
-  "sources" (append $sources (dict "configMap" (dict "name" $input))) | include "mmapd.mmapctl" -}}
+  "arguments" (list "auth" "apply" "/etc/mmapd/input/$(CURRENT_LIST)" "--prune=k8s:")
+  "env" (list $current) "sources" $sources | include "mmapd.mmapctl" -}}
+
+{{- /* A recovery restores earlier bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
+{{- $recovery := (.Values.recovery).cluster | default "" -}}
+{{- $prefix := printf "%s-access-" (trunc 47 $name) -}}
+{{- $job := print .Release.Revision $recovery $metadata $pod | sha256sum | trunc 8 | print $prefix -}}
+{{- /* Revisions repeat after `helm uninstall`, and Helm would adopt a leftover Job without running it again. */ -}}
+{{- with lookup "batch/v1" "Job" .Release.Namespace $job | dig "metadata" "uid" "" -}}
+  {{- $job = sha256sum . | trunc 8 | print $prefix -}}
+{{- end -}}
+
+{{- /* The chart 0.5.0's Jobs ignore `access-list`. If its last upgrade failed, make the unfinished Jobs' input invalid. */ -}}
+{{- $documents := dict -}}
+{{- $previous := printf "sh.helm.release.v1.%s.v%d" .Release.Name (sub .Release.Revision 1) -}}
+{{- if and $installed (not (dig "data" "access-list" "" $installed))
+  (lookup "v1" "Secret" .Release.Namespace $previous | dig "metadata" "labels" "status" "" | ne "deployed") -}}
+  {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
+    {{- if and (eq (dig "metadata" "labels" "mmapd-access" "" .) $name) (not (dig "status" "succeeded" 0 .)) -}}
+      {{- with toJson .spec.template.spec.volumes | regexFind (printf "%s-access-[0-9a-f]{8}" $name) -}}
+        {{- $_ := set $documents . "superseded" -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $labelled := include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) -}}
+{{- range $configMap, $document := set $documents $input (include "mmapd.accessDocument" .) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $input }}
-  {{- include "mmapd.metadata" . | nindent 2 }}
+  name: {{ $configMap }}
+  {{- $labelled | nindent 2 }}
 data:
-  access.json: {{ toJson $document | toJson }}
+  access.json: {{ toJson $document }}
 ---
+{{- end }}
 # Not a hook, which would make upgrades and rollbacks need a running cluster. Jobs are immutable, so the name changes.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ trunc 47 $name }}-access-{{ print .Release.Revision $recovery $metadata $pod | sha256sum | trunc 8 }}
-  {{- include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) | nindent 2 }}
+  name: {{ $job }}
+  {{- $labelled | nindent 2 }}
   annotations: {mmapd-access-enabled: {{ $access.enabled | default false | quote }}}
 spec:
   # Several hours, for a cluster that is still restoring or upgrading.

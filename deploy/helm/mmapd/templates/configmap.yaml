@@ -14,5 +14,7 @@ data:
       {id = {{ $id }}, url = "https://{{ $name }}-{{ $id }}.{{ include "mmapd.domain" $ }}:3003"},
       {{- end }}
     ]
+  # The only list that a Job may apply. Always set, because Helm 3 does not remove keys that a failed upgrade added.
+  access-list: {{ include "mmapd.accessConfigMap" . }}
   # Turns the Job of a rollback to the same number of replicas into a no-op. See members-job.yaml.
   rollback-to-{{ .Values.replicas }}: --help
