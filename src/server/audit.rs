@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::exit::{Exit, Fatal};
 use settings::Config;
-use store::disk::parent;
+use store::disk::{give_to_folder, parent};
 use telemetry::logs::Audit;
 
 /// Opens the audit log, if one is configured, and starts its writer.
@@ -58,7 +58,12 @@ struct AuditFile {
 
 /// Opens or creates the file. Only its owner can read a new one.
 fn open(path: &Path) -> io::Result<File> {
-    options().create(true).mode(0o600).open(path)
+    let is_new = !path.exists();
+    let file = options().create(true).mode(0o600).open(path)?;
+    if is_new {
+        give_to_folder(path);
+    }
+    Ok(file)
 }
 
 /// A write to a full pipe fails instead of waiting.

@@ -31,15 +31,16 @@ pub struct ClusterEvent {
     pub id: u64,
     /// When the event was recorded, in RFC 3339.
     pub time: String,
-    /// `restored`, `restore-points-lost`, `members-changed`, `settings-changed`, `ca-rotation`,
-    /// `upgraded` or `acknowledged`. Later releases may add kinds.
+    /// `restored`, `restore-points-lost`, `second-cluster`, `access-restored`, `members-changed`,
+    /// `settings-changed`, `ca-rotation`, `upgraded` or `acknowledged`. Later releases may add kinds.
     pub kind: String,
     /// The caller, or the command or setting that restored. `null` for the cluster's own actions and
     /// for anonymous callers.
     pub by: Option<String>,
     /// A description for people. Its wording may change.
     pub detail: String,
-    /// Whether this is an incident of the last day that nobody has acknowledged.
+    /// Whether this is an incident that nobody has acknowledged. `restored` and `restore-points-lost`
+    /// also close after a day.
     pub open: bool,
 }
 

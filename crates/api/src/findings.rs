@@ -247,6 +247,13 @@ checks! {
         remedy: Some("Repeat the writes that you need, then acknowledge the event.");
     RESTORE_POINTS_LOST: "restore-points-lost", "mmapdincident", None,
         remedy: Some("Find what deleted or corrupted them, then acknowledge the event.");
+    SECOND_CLUSTER: "second-cluster", "two-clusters-after-a-recovery", None,
+        remedy: Some("Stop the unwanted cluster, and save the writes that you need. Then \
+            acknowledge the event.");
+    ACCESS_RESTORED: "access-restored", "access-that-a-recovery-restored", None, remedy: None;
+    BACKUP_URL_MOVED: "backup-url-moved", "advice-after-a-recovery", None,
+        remedy: Some("Confirm or change the destination with `mmapctl backups enable URL`.");
+    RECOVER_IGNORED: "recover-ignored", "advice-after-a-recovery", None, remedy: None;
     RESTORE_BLOCKED: "restore-blocked", "a-restore-would-go-wrong", None,
         remedy: Some("Give every node backup.restore and access to the URL, and move other \
             archives away.");

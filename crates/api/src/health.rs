@@ -231,6 +231,9 @@ pub struct BackupEvidence {
     pub verified_ms: Option<u64>,
     /// `backup.verify_interval`. 0 if verification is disabled.
     pub verify_interval_ms: u64,
+    /// When the node's Azure SAS token expires, if it uses one that states its expiry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sas_expires_ms: Option<u64>,
     /// What a restore would do. Releases up to 0.4.0 do not report it.
     #[serde(default)]
     pub restore: Option<RestoreEvidence>,

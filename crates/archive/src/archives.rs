@@ -3,6 +3,7 @@
 use crate::bucket::Bucket;
 use crate::destination::{Destination, Service};
 use crate::error::Error;
+use crate::replay::Target;
 use crate::restore::Archive;
 use crate::source::{Report, Source};
 use archiver::lineage::{self, Choice, Summary};
@@ -21,7 +22,10 @@ impl<'a> Archives<'a> {
             let why = format!("the directory {url} does not exist; mount or create it");
             return Err(Error::config(why));
         }
-        let all = Archive::below(&Source::new(Bucket::open(destination)?, report))?;
+        Self::of(Archive::below(&Source::new(Bucket::open(destination)?, report))?)
+    }
+
+    pub(crate) fn of(all: Vec<Archive<'a>>) -> Result<Self, Error> {
         let mut summaries = Vec::new();
         for archive in &all {
             summaries.extend(Summary::of(archive.cluster(), &archive.inventory()?));
@@ -53,6 +57,29 @@ impl<'a> Archives<'a> {
             archive.warn(format!("skipping {}, which has log but no full backup", archive.url()));
         }
         Ok(self.into_cluster(&cluster))
+    }
+
+    /// The archive whose cluster has succeeded all others. Unless a recovery created that cluster, it
+    /// may be a copy, and only a `target` from before the copy has one meaning.
+    pub(crate) fn into_only_lineage(mut self, target: Target) -> Result<Archive<'a>, Error> {
+        let complete = || self.summaries.iter().filter(|it| it.has_backup);
+        if let Some(newest) =
+            complete().find(|it| complete().all(|other| other == *it || it.supersedes(other)))
+            && let Some(at) = self.all.iter().position(|it| it.cluster() == newest.cluster)
+        {
+            let predecessor = self.all[at].predecessor_at(target)?;
+            let holder = predecessor.as_ref().unwrap_or(&self.all[at]).cluster();
+            let is_copy = |it: &Summary| {
+                complete()
+                    .any(|other| it.descends_from(&other.cluster) && !it.replaces(&other.cluster))
+            };
+            if complete().any(|it| it.cluster == holder && !is_copy(it)) && complete().count() > 1 {
+                return Ok(self.all.swap_remove(at));
+            }
+        }
+        let line = |it: &Archive<'_>| format!("\n  --from {} has {}", it.url(), it.coverage());
+        let lines: String = self.all.iter().map(line).collect();
+        Err(Error::config(format!("several clusters have backups there; choose one:{lines}")))
     }
 
     fn find(&self, summary: &Summary) -> Option<&Archive<'a>> {

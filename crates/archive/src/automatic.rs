@@ -4,15 +4,16 @@ use crate::archives::Archives;
 use crate::destination::Destination;
 use crate::encryption::Identities;
 use crate::error::Error;
-use crate::recovery::{ArchiveUrl, Inputs, Plan, PlanError, plan};
+use crate::recovery::{ArchiveUrl, FoundArchive, Growth, Inputs, Plan, PlanError, plan};
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use crate::source::{Progress, Report};
 use archiver::lineage;
+use replica::node::DataDir;
 use replica::node::offline::Survey;
 use replica::node::offline::restore::{DEFAULT_BUMP, Draft, draft_recovery, restore};
-use replica::node::{DataDir, wall_ms};
 use settings::{Config, Recover, RecoverPoint};
+use state::backup::Ancestor;
 
 /// Gives an empty node the data that the cluster begins with: the latest point at `backup.url` or
 /// `backup.restore_from`, or nothing if there is no archive. It can be repeated.
@@ -40,17 +41,13 @@ pub fn draft_successor(
     say: &dyn Fn(String),
 ) -> Result<(), String> {
     let recover = config.cluster.recovery();
-    let url = if config.backup.url.is_empty() { ArchiveUrl::Ignored } else { ArchiveUrl::Stored };
-    let target = target(recover);
-    let cluster = recover.map(|it| it.cluster);
-    let identity = (config.backup.identity.as_path(), Identities::SETTING);
-    let inputs = Inputs { config, survivor, cluster, url, identity, target };
+    let inputs = inputs(config, survivor);
     let report = |progress| report(progress, say);
     say("recovering the cluster".into());
     let plan = plan(inputs, &report).map_err(|error| {
         let is_optional = matches!(error, PlanError::Archive(_))
             && survivor.is_some()
-            && target == Target::Latest;
+            && inputs.target == Target::Latest;
         let remedy = if is_optional {
             "; to recover without it, remove backup.url and backup.restore"
         } else {
@@ -59,8 +56,7 @@ pub fn draft_successor(
         explain(error) + remedy
     })?;
     let drafted = draft_recovery(dir, config, |draft| {
-        let point = plan.fill(draft)?;
-        check_time(&plan, target, point)?;
+        let point = fill_successor(&plan, draft)?;
         // Without its log, a node may not know that the value has expired.
         if let Some(recover) = recover.filter(|_| survivor.is_none_or(|it| !it.has_log)) {
             check_term(recover, draft)?;
@@ -70,6 +66,67 @@ pub fn draft_successor(
     let (done, point) = drafted.map_err(explain)?;
     telemetry::log!(WARN, source = ?plan.source, %point, keys = done.keys, "prepared the recovery; later writes are lost");
     Ok(())
+}
+
+fn inputs<'a>(config: &'a Config, survivor: Option<&'a Survey>) -> Inputs<'a> {
+    let recover = config.cluster.recovery();
+    Inputs {
+        config,
+        survivor,
+        cluster: recover.map(|it| it.cluster),
+        url: if config.backup.url.is_empty() { ArchiveUrl::Ignored } else { ArchiveUrl::Stored },
+        identity: (&config.backup.identity, Identities::SETTING),
+        target: target(recover),
+        is_rehearsal: false,
+    }
+}
+
+/// The node retries after an error, and then includes what has arrived in the archive meanwhile.
+fn fill_successor(plan: &Plan<'_>, draft: &mut Draft) -> Result<Point, Error> {
+    let filled = plan.fill(draft, |_| ()).map_err(|error| match error.remedy() {
+        Some(remedy) => Error::NotCovered(format!("{error}; {remedy}")),
+        None => error,
+    })?;
+    if let Some(found) = plan.archive.as_ref().filter(|_| plan.inputs.target == Target::Latest)
+        && found.watch(filled.interval)? != Growth::None
+    {
+        return Err(Error::NotCovered(format!(
+            "{} is still growing, so the old cluster may be running; the recovery waits until that \
+             ends, unless you use --revision {}",
+            found.url(),
+            filled.point.index
+        )));
+    }
+    for change in draft.details.access.lines() {
+        telemetry::log!(WARN, change, "the recovery restores earlier accounts");
+    }
+    Ok(filled.point)
+}
+
+/// `cluster.recover` on a node without data. Only an explicit point gives up archived entries.
+fn fill_from_archive(
+    archive: Archive<'_>,
+    config: &Config,
+    draft: &mut Draft,
+) -> Result<Point, Error> {
+    let last_entry = archive.last_entry();
+    let plan = Plan::new(inputs(config, None), Some(FoundArchive::new(archive)?));
+    let plan = plan.map_err(|error| Error::NotCovered(error.to_string()))?;
+    if plan.inputs.target == Target::Latest && plan.latest.index < last_entry {
+        return Err(Error::NotCovered(format!(
+            "objects are missing after {}; to recover up to there, use --revision {}",
+            plan.latest, plan.latest.index
+        )));
+    }
+    fill_successor(&plan, draft)
+}
+
+fn fill_copy(archive: &Archive<'_>, target: Target, draft: &mut Draft) -> Result<Point, Error> {
+    let point = archive.restore_copy(draft, target)?;
+    let index = draft.details.archived.unwrap_or(point.index);
+    let source = Ancestor { cluster: draft.source, index, replaced_ms: None };
+    draft.ancestors = Some(source.with_older(draft.view()?.ancestors()?));
+    Ok(point)
 }
 
 /// The errors name options of the command line, which these nodes do not have.
@@ -96,7 +153,7 @@ fn target(recover: Option<Recover>) -> Target {
 fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), Error> {
     let backup = &config.backup;
     let report = |progress| report(progress, say);
-    let Some((mut archive, recover)) = find(config, &report)? else {
+    let Some(Origin { mut archive, recover, is_rehearsal }) = find(config, &report)? else {
         return Ok(dir.delete_restored()?);
     };
     let url = archive.url().to_owned();
@@ -108,13 +165,18 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     if dir.inspect()?.restored_archive() == Some(&point) {
         return Ok(());
     }
-    archive = archive.with_identity(&backup.identity, Identities::SETTING)?;
+    archive = archive
+        .with_identity(&backup.identity, Identities::SETTING)?
+        .with_memory(config.limits.memory);
     dir.delete_restored()?;
     say(format!("restoring {url}"));
     let restored = restore(dir, config, DEFAULT_BUMP, |draft| {
         draft.archive = Some(point);
-        draft.supersedes = Some(last_entry);
-        let reached = archive.with_memory(config.limits.memory).restore(draft, target(recover))?;
+        let reached = if recover.is_some() && !is_rehearsal {
+            fill_from_archive(archive, config, draft)?
+        } else {
+            fill_copy(&archive, target(recover), draft)?
+        };
         if let Some(recover) = recover.filter(|_| !backup.restore) {
             check_term(recover, draft)?;
         }
@@ -122,21 +184,7 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     });
     let (done, reached) =
         restored.map_err(|why: Error| Error::config(format!("cannot restore {url}: {why}")))?;
-    telemetry::log!(WARN, %url, point = %reached.point, keys = done.keys, "restored the archive");
-    Ok(())
-}
-
-/// Fails if the archive may lack writes from before the requested time that a survivor has.
-fn check_time(plan: &Plan<'_>, target: Target, reached: Point) -> Result<(), Error> {
-    let (Target::Time(at), Some(survivor)) = (target, plan.survivor) else { return Ok(()) };
-    let is_behind =
-        reached.index >= plan.latest().index && survivor.view.revision() > reached.index;
-    if is_behind || at > wall_ms() {
-        return Err(Error::NotCovered(format!(
-            "the archive ends at {reached}, before that time; let the old cluster upload its later \
-             writes, or name a revision"
-        )));
-    }
+    telemetry::log!(WARN, %url, point = %reached, keys = done.keys, "restored the archive");
     Ok(())
 }
 
@@ -151,13 +199,18 @@ fn check_term(Recover { cluster, point }: Recover, draft: &Draft) -> Result<(), 
     Ok(())
 }
 
-/// The archive to restore, and `cluster.recover` if that applies to it. The cluster's own backups come
-/// before `backup.restore_from`, so that a forgotten setting does not discard what the cluster has
-/// written since its first restore.
-fn find<'a>(
-    config: &Config,
-    report: Report<'a>,
-) -> Result<Option<(Archive<'a>, Option<Recover>)>, Error> {
+/// What empty nodes restore.
+struct Origin<'a> {
+    archive: Archive<'a>,
+    /// `cluster.recover`, if it applies to that archive.
+    recover: Option<Recover>,
+    /// The archive is at `backup.restore_from`.
+    is_rehearsal: bool,
+}
+
+/// The cluster's own backups come before `backup.restore_from`, so that a forgotten setting does not
+/// discard what the cluster has written since its first restore.
+fn find<'a>(config: &Config, report: Report<'a>) -> Result<Option<Origin<'a>>, Error> {
     let Config { backup, cluster, .. } = config;
     let open = |url| Archives::open(Destination::new(url, backup)?, report);
     let own = (!backup.url.is_empty()).then(|| open(&backup.url)).transpose()?;
@@ -173,7 +226,7 @@ fn find<'a>(
                     "there are no backups of cluster {id}; correct or remove cluster.recover"
                 ))
             })?;
-            return Ok(Some((archive, Some(recover))));
+            return Ok(Some(Origin { archive, recover: Some(recover), is_rehearsal }));
         }
     }
     match archives.map(|it| it.into_latest(&cluster.name)).transpose()?.flatten() {
@@ -187,6 +240,6 @@ fn find<'a>(
             archive.url(),
             if backup.restore_from.is_empty() { "empty" } else { "from backup.restore_from" }
         ))),
-        found => Ok(found.map(|archive| (archive, None))),
+        found => Ok(found.map(|archive| Origin { archive, recover: None, is_rehearsal })),
     }
 }

@@ -60,7 +60,9 @@ impl Bucket {
     /// The reverse of [`Self::below`].
     pub(crate) fn parent(&self) -> Self {
         let store = match &self.store {
-            Store::Directory(Directory(path)) => Store::Directory(Directory(store::disk::parent(path))),
+            Store::Directory(Directory(path)) => {
+                Store::Directory(Directory(store::disk::parent(path)))
+            }
             Store::Cloud(prefix) => Store::Cloud(prefix.parent()),
         };
         Self { url: self.url.rsplit_once('/').map_or(".", |(parent, _)| parent).into(), store }

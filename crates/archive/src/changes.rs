@@ -35,6 +35,12 @@ impl Archive<'_> {
         to: Option<u64>,
         visit: Visitor<'_>,
     ) -> Result<Replayed, Error> {
+        if let Some(predecessor) = self.predecessor_at(from)? {
+            if to.is_none() {
+                self.warn("the cluster was restored after that point, and the changes since the restore are not included".into());
+            }
+            return predecessor.changes(file, range, from, to, visit);
+        }
         if to.is_some_and(|to| to > self.last_entry()) {
             return Err(self.not_covered());
         }
@@ -48,9 +54,31 @@ impl Archive<'_> {
         Ok(Replayed { cluster: draft.source, from, to })
     }
 
-    /// Like [`Self::changes`], from the oldest full backup on. After a gap it reports a warning, and
-    /// continues with the next full backup. Returns the last part without a gap.
+    /// Like [`Self::changes`], from the oldest full backup of the oldest predecessor on. After a gap it
+    /// reports a warning, and continues with the next full backup. Returns the last part without a gap.
     pub fn all_changes(
+        &self,
+        file: &Path,
+        range: &KeyRange,
+        to: Option<u64>,
+        visit: Visitor<'_>,
+    ) -> Result<Replayed, Error> {
+        if let Some((predecessor, last)) = self.predecessor()? {
+            let end = to.unwrap_or(last).min(last);
+            let replayed = predecessor.all_changes(file, range, Some(end), visit);
+            if to.is_some_and(|to| to < self.first_entry()) {
+                return replayed;
+            }
+            let url = predecessor.url();
+            self.warn(match replayed {
+                Ok(Replayed { to, .. }) => format!("the changes up to {to} are those of the predecessor {url}, including any that a recovery has discarded"),
+                Err(error) => format!("cannot read the predecessor {url}: {error}"),
+            });
+        }
+        self.own_changes(file, range, to, visit)
+    }
+
+    fn own_changes(
         &self,
         file: &Path,
         range: &KeyRange,

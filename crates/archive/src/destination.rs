@@ -78,7 +78,6 @@ impl Destination {
                     .into(),
             ));
         }
-        let location = |url: &str| local_path(url).and_then(resolve).unwrap_or_else(|| url.into());
         let source = settings.restore_from.trim();
         if source.is_empty() {
             return Ok(());
@@ -110,6 +109,11 @@ pub(crate) fn local_path(url: &str) -> Option<&str> {
         Some(("file", path)) if path.starts_with('/') => Some(path),
         Some(_) => None,
     }
+}
+
+/// A form of `url` that is equal for all spellings of one directory.
+pub(crate) fn location(url: &str) -> PathBuf {
+    local_path(url).and_then(resolve).unwrap_or_else(|| url.into())
 }
 
 fn directory(text: &str) -> Result<PathBuf, Fault> {

@@ -21,6 +21,7 @@ use archiver::Fault;
 use archiver::inventory::Listed;
 use files::Draft;
 use replica::tasks;
+use store::disk::give_to_folder;
 
 /// A directory may share its disk with a node, so this much stays free, or a tenth of a small disk.
 const FREE_BYTES: u64 = 1 << 30;
@@ -210,6 +211,7 @@ fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Re
     if !is_shared(directory.mode()) && directory.mode() & GROUP_READ_ONLY == GROUP_READ_ONLY {
         directory = fs::metadata(root)?;
     }
+    give_to_folder(draft.path());
     share(&directory, &file, 0o640)?;
     for step in content.chunks(SYNC_BYTES) {
         file.write_all(step)?;
@@ -236,6 +238,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
         created => created?,
     }
+    give_to_folder(path);
     if !inherits_group {
         share(&above, &File::open(path)?, shared_mode)?;
     }

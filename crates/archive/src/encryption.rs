@@ -4,6 +4,7 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -67,8 +68,9 @@ fn recipient(key: &str) -> Option<Recipient> {
 }
 
 /// The private keys to decrypt with.
+#[derive(Clone)]
 pub(crate) struct Identities {
-    keys: Vec<Box<dyn age::Identity + Send + Sync>>,
+    keys: Vec<Arc<dyn age::Identity + Send + Sync>>,
     /// The flag or setting with which the user provides them, for errors.
     option: &'static str,
 }
@@ -88,9 +90,12 @@ impl Identities {
         let keys: String = credentials(&text).flat_map(|line| [line.value, "\n"]).collect();
         let parsed = age::IdentityFile::from_buffer(keys.as_bytes()).ok();
         let keys = parsed.and_then(|file| file.into_identities().ok());
-        keys.map(|keys| Self { keys, option }).ok_or_else(|| {
-            Fault::Config(format!("{option} needs a private key file, as written by age-keygen"))
-        })
+        keys.map(|keys| Self { keys: keys.into_iter().map(Arc::from).collect(), option })
+            .ok_or_else(|| {
+                Fault::Config(format!(
+                    "{option} needs a private key file, as written by age-keygen"
+                ))
+            })
     }
 
     /// Returns an object's plaintext.

@@ -21,6 +21,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// The option that keeps everything before the unreadable part of the log.
+    #[must_use]
+    pub fn remedy(&self) -> Option<String> {
+        let Self::Gap { reached, .. } = self else { return None };
+        Some(format!("to stop there, use --revision {}", reached.index))
+    }
+
     pub(crate) fn config(why: String) -> Self {
         Fault::Config(why).into()
     }

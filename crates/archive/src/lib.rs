@@ -8,7 +8,8 @@
 //! | `restore`, `replay` | rebuild a database from an archive |
 //! | `changes`, `change_reader` | list the changes of a key range during a replay |
 //! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
-//! | `recovery` | chooses between a survivor and the archive after a lost majority |
+//! | `recovery` | combines a survivor and the archive after a lost majority |
+//! | `predecessors`, `going_back` | find a point from before a recovery; name what an earlier point undoes |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
 //! | `clocks`, `forks` | notice wrong clocks and a second history during a restore |
 //!
@@ -28,15 +29,18 @@ mod directory;
 mod encryption;
 mod error;
 mod forks;
+mod going_back;
 mod limits;
 mod listing;
 mod node;
 mod parts;
+mod predecessors;
 pub mod recovery;
 mod replay;
 mod restore;
 mod source;
 
+pub use archiver::witness::ReportedRivals;
 pub use archiver::{Fault, Record, layout};
 pub use automatic::{draft_successor, prepare_bootstrap};
 pub use change_reader::Visitor;

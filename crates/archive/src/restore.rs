@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use crate::archives::Archives;
 use crate::bucket::Bucket;
 use crate::clocks::{SKEW_MS, Side, Taken};
 use crate::destination::Destination;
@@ -30,7 +31,7 @@ use store::{Db, StoreError};
 pub struct Archive<'a> {
     pub(crate) source: Source<'a>,
     pub(crate) listing: Listing,
-    identities: Identities,
+    pub(crate) identities: Identities,
 }
 
 impl fmt::Debug for Archive<'_> {
@@ -103,23 +104,20 @@ impl<'a> Archive<'a> {
         Ok(Self { identities: Identities::read(file, option)?, ..self })
     }
 
-    /// Opens the only archive at `destination`. `identity` is a file with private `age` keys.
+    /// Opens the archive at `destination` that has `target`, itself or in [`Self::predecessor_at`].
+    /// `identity` is a file with private `age` keys.
     pub fn open(
         destination: Destination,
         identity: Option<&Path>,
+        target: Target,
         report: Report<'a>,
     ) -> Result<Self, Error> {
         let identities = Identities::read(identity.unwrap_or(Path::new("")), "--identity")?;
-        match <[Self; 1]>::try_from(Self::all(destination, report)?) {
-            Ok([only]) => Ok(Self { identities, ..only }),
-            Err(all) => {
-                let line = |it: &Self| format!("\n  --from {} has {}", it.url(), it.coverage());
-                let lines: String = all.iter().map(line).collect();
-                Err(Error::config(format!(
-                    "several clusters have backups there; choose one:{lines}"
-                )))
-            }
-        }
+        let archive = match <[Self; 1]>::try_from(Self::all(destination, report)?) {
+            Ok([only]) => only,
+            Err(all) => Archives::of(all)?.into_only_lineage(target)?,
+        };
+        Ok(Self { identities, ..archive })
     }
 
     #[must_use]
@@ -168,7 +166,7 @@ impl<'a> Archive<'a> {
 
     /// Writes the database as of `target` to `draft`. If a full backup cannot be read, the one
     /// before it is used with more of the log.
-    pub fn restore(&self, draft: &mut Draft, target: Target) -> Result<Reached, Error> {
+    pub(crate) fn restore(&self, draft: &mut Draft, target: Target) -> Result<Reached, Error> {
         Ok(self.restore_base(draft, target)?.reached)
     }
 
@@ -250,8 +248,7 @@ impl<'a> Archive<'a> {
     ) -> Result<(Reached, T), Error> {
         let mut draft = self.scratch(file);
         let reached = self.restore(&mut draft, target)?;
-        let db = draft.open()?;
-        Ok((reached, read(&View::new(db.published().snapshot()))?))
+        Ok((reached, read(&draft.view()?)?))
     }
 
     /// A draft in `file` that can hold any point of the archive.

@@ -104,7 +104,10 @@ impl<'a> Source<'a> {
         ReadAhead { source: self, objects, expected, next: 0, requests: VecDeque::new() }
     }
 
-    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Fault>) -> Result<T, Fault> {
+    pub(crate) fn retry<T>(
+        &self,
+        mut attempt: impl FnMut() -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         loop {
             let why = match attempt() {
                 Err(Fault::Unavailable(why)) => why,

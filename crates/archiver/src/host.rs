@@ -98,6 +98,8 @@ pub trait Bucket: Clone {
     /// The URL for `restore --from`.
     fn url(&self) -> &str;
     fn is_directory(&self) -> bool;
+    /// Whether another cluster has an archive at the same URL.
+    async fn has_neighbour(&self) -> Result<bool, Fault>;
     /// Creates the archive's directory. No other method does.
     async fn create(&self) -> Result<(), Fault>;
 

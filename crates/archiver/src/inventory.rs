@@ -251,8 +251,7 @@ pub(crate) mod tests {
                 stamp_ms: 0,
                 bytes: 1,
                 parts,
-                predecessors: Vec::new(),
-                cluster_name: None,
+                ..Manifest::default()
             };
             manifests.insert(full_name(index), manifest);
             objects.extend([(full_name(index), index), (part_name(index), index)]);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::fault::Fault;
+use state::backup::Ancestor;
 use store::Entry;
 use store::log::frame::Frames;
 
@@ -50,7 +51,7 @@ pub fn index_in(directory: &str, name: &str) -> Option<u64> {
 }
 
 /// Describes a full backup. It is written after all parts, and never encrypted.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Manifest {
     pub format: u32,
     /// The last log entry in the backup.
@@ -72,6 +73,9 @@ pub struct Manifest {
     /// The leader's `cluster.name`. Releases up to 0.4.0 do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_name: Option<String>,
+    /// The cluster's `backup.url`. Releases up to 0.5.0 do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 /// A cluster from which another one was restored, directly or through others.
@@ -81,6 +85,15 @@ pub struct Predecessor {
     pub cluster: String,
     /// Its last entry that was restored.
     pub index: u64,
+    /// See [`Ancestor::replaced_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_ms: Option<u64>,
+}
+
+impl From<Ancestor> for Predecessor {
+    fn from(Ancestor { cluster, index, replaced_ms }: Ancestor) -> Self {
+        Self { cluster: format!("{cluster:032x}"), index, replaced_ms }
+    }
 }
 
 impl Predecessor {

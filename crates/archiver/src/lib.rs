@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `layout`, `inventory` | the names of objects, and what a listing of them can restore |
 //! | `lineage` | which of several clusters' archives a restore takes |
+//! | `witness` | whether the archives show that a recovery would leave, or has left, two clusters |
 //! | `record` | what the cluster stores about its archive |
 //! | `target`, `writers`, `schedule`, `retention` | pure decisions: where to write, whether another cluster writes there, what is due, what has expired |
 //! | `leader`, `follower`, `log` | the order of the requests that carry out those decisions |
@@ -29,6 +30,7 @@ mod retention;
 mod schedule;
 mod status;
 mod target;
+pub mod witness;
 mod writers;
 
 pub use fault::Fault;

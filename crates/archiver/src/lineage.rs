@@ -14,6 +14,8 @@ pub struct Summary {
     pub name: Option<String>,
     /// The newest entry in any object.
     pub last: u64,
+    /// The newest wall-clock stamp of a write; 0 if none has one.
+    pub written_ms: u64,
     /// Whether a full backup was completed. Later damage does not change this: a restore must then
     /// fail, and not fall back to the much older data of a predecessor.
     pub has_backup: bool,
@@ -27,10 +29,12 @@ impl Summary {
         let unreadable = inventory.corrupt.iter().filter_map(|name| index_in("full", name)).max();
         let manifests = || inventory.fulls.iter().rev().map(|full| &full.manifest);
         let predecessors = manifests().map(|it| &it.predecessors).find(|it| !it.is_empty());
+        let stamps = inventory.segments.iter().map(|it| it.time_ms);
         Some(Self {
             cluster: cluster.to_owned(),
             name: manifests().find_map(|it| it.cluster_name.clone()),
             last: inventory.newest().map(|(index, _)| index).max(unreadable)?,
+            written_ms: stamps.chain(manifests().map(|it| it.stamp_ms)).max().unwrap_or(0),
             has_backup: !inventory.fulls.is_empty() || unreadable.is_some(),
             predecessors: predecessors.cloned().unwrap_or_default(),
         })
@@ -46,6 +50,12 @@ impl Summary {
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
         self.predecessors.iter().any(|it| it.covers(&other.cluster, other.last))
+    }
+
+    /// Whether recoveries have replaced `cluster` with this one. A restored copy replaces nothing.
+    #[must_use]
+    pub fn replaces(&self, cluster: &str) -> bool {
+        self.predecessors.iter().any(|it| it.cluster == cluster && it.replaced_ms.is_some())
     }
 
     fn may_be_named(&self, name: &str) -> bool {
@@ -99,11 +109,13 @@ mod tests {
 
     /// An archive that ends at entry 10. `from` has its predecessors and their restored entries.
     fn archive(cluster: &str, name: Option<&str>, from: &[(&str, u64)]) -> Summary {
-        let predecessor = |it: &(&str, u64)| Predecessor { cluster: it.0.into(), index: it.1 };
+        let predecessor =
+            |it: &(&str, u64)| Predecessor { cluster: it.0.into(), index: it.1, replaced_ms: None };
         Summary {
             cluster: cluster.into(),
             name: name.map(str::to_owned),
             last: 10,
+            written_ms: 0,
             has_backup: true,
             predecessors: from.iter().map(predecessor).collect(),
         }

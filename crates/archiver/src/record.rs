@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::fault::Fault;
 use crate::layout::{Claim, Segment, index_in};
 use crate::target::Target;
+use state::{Table, View};
 
 /// How many claims and damaged objects a record lists.
 const CLAIMS_MAX: usize = 64;
@@ -35,6 +36,12 @@ pub struct Record {
     /// same loss again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_loss_reported: bool,
+    /// `target` comes from a predecessor, whose archive is at the URL if that is not empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_inherited: bool,
+    /// The predecessor's URL if a recovery has chosen another, until an operator confirms that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_url: Option<String>,
     /// The IDs of the newest claims. They outlast a change of the URL, which may be undone.
     claims: Vec<u64>,
     /// How many claims the cluster has committed.
@@ -78,7 +85,19 @@ impl Halt {
 
 impl Record {
     /// The name of its row in `Table::Archive`.
-    pub const ROW: &[u8] = b"record";
+    pub const ROW: &[u8] = state::backup::RECORD;
+
+    /// The first record of a restored or recovered cluster.
+    #[must_use]
+    pub fn inherited(target: Target, previous_url: Option<String>) -> Self {
+        Self { target, is_inherited: true, previous_url, ..Self::default() }
+    }
+
+    /// The record that a state has, or an empty one.
+    pub fn of(view: &View) -> Result<Self, Fault> {
+        let row = view.catalog_row(Table::Archive, Self::ROW).map_err(Fault::unavailable)?;
+        row.map_or_else(|| Ok(Self::default()), Self::decode)
+    }
 
     pub fn decode(row: &[u8]) -> Result<Self, Fault> {
         serde_json::from_slice(row)

@@ -75,9 +75,11 @@ pub(crate) fn choose(
     }
     let continued = recorded.filter(|target| target.url == chosen);
 
-    // Files that lack the keys end the encryption only together with a new URL.
-    let agreed_keys =
-        agreed_keys.filter(|it| !it.is_empty() || (is_from_files && continued.is_none()));
+    // Files that lack the keys end the encryption only together with a new URL. A restored cluster's
+    // first URL does not count as new.
+    let is_first = recorded.is_none() && record.is_some_and(|record| record.is_inherited);
+    let is_new_url = is_from_files && continued.is_none() && !is_first;
+    let agreed_keys = agreed_keys.filter(|it| !it.is_empty() || is_new_url);
     let wanted = own.stored_encrypt_to.as_deref().map(keys).or(agreed_keys);
     let recipients = match (wanted, continued) {
         (Some(wanted), Some(target)) if wanted.is_empty() => target.recipients.clone(),

@@ -10,7 +10,7 @@ use crate::archives::FromArchive;
 use crate::past::When;
 use crate::{Common, Failure, Output, program, show};
 use api::moment;
-use client::{BackupRange, BackupsBody, Client, url_without_user};
+use client::{ArchiveRelation, BackupRange, BackupsBody, Client, url_without_user};
 use files::shell_word;
 
 /// The advice is optional, so it must not delay the error for long.
@@ -102,11 +102,24 @@ async fn use_archive(client: &Client, when: When, oldest: u64) -> String {
         Ok(status) => status.map_err(|error| error.to_string()),
         Err(_) => Err("timed out".to_owned()),
     };
-    advice(status, when, oldest, &arguments())
+    let is_inherited =
+        status.as_ref().is_ok_and(|it| it.url.is_some()) && has_predecessor(client, when).await;
+    advice(status, is_inherited, when, oldest, &arguments())
+}
+
+/// Whether a predecessor's archive is beside the cluster's own, and may have that point.
+async fn has_predecessor(client: &Client, when: When) -> bool {
+    let Ok(Ok(listed)) = tokio::time::timeout(STATUS_TIMEOUT, client.archives()).await else {
+        return false;
+    };
+    let mut predecessors =
+        listed.archives.iter().filter(|it| it.relation == ArchiveRelation::Predecessor);
+    predecessors.any(|it| when.revision <= Some(it.last_revision))
 }
 
 fn advice(
     status: Result<BackupsBody, String>,
+    has_predecessor: bool,
     when: When,
     oldest: u64,
     args: &[Vec<u8>],
@@ -127,15 +140,18 @@ fn advice(
         return "continuous backups are disabled; pass --from URL if you have an older archive"
             .into();
     };
-    if !status.ranges.iter().any(|range| covers(range, when, oldest)) {
-        let is_pending = status.ranges.last().is_some_and(|last| ends_before(last, when));
+    let is_pending = status.ranges.last().is_some_and(|last| ends_before(last, when));
+    let mut text = if status.ranges.iter().any(|range| covers(range, when, oldest)) {
+        format!("the archive has {wanted}. Run this")
+    } else if has_predecessor && !is_pending {
+        format!("the archive of this cluster's predecessor may have {wanted}. Run this")
+    } else {
         let yet = if is_pending { "yet" } else { "either" };
         return format!(
             "the archive does not have {wanted} {yet}: `{} backups` shows what it has",
             program()
         );
-    }
-    let mut text = format!("the archive has {wanted}. Run this");
+    };
     let mut options = vec!["--from", url];
     let variables: &[_] = match url.split_once("://") {
         Some(("s3", _)) => {
@@ -259,7 +275,7 @@ mod tests {
                 ranges: vec![range([10, 20], [1_000, 2_000])],
                 ..BackupsBody::default()
             };
-            let text = advice(Ok(status), When { revision, at }, 30, &[]);
+            let text = advice(Ok(status), false, When { revision, at }, 30, &[]);
             assert!(text.contains(&format!("does not have that point {expected}:")), "{text}");
         }
     }
@@ -287,6 +303,6 @@ mod tests {
             AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_REGION=eu mmapctl --token TOKEN \
             --endpoint http://a,b revert $'k\\'\\xff\\x1b' --at 1970-01-01T00:00:01.000Z \
             --from 's3://bucket/a b'";
-        assert_eq!(advice(Ok(status), when, 5, &args.map(Vec::from)), expected);
+        assert_eq!(advice(Ok(status), false, when, 5, &args.map(Vec::from)), expected);
     }
 }

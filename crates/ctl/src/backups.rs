@@ -100,6 +100,7 @@ fn print_other(archive: &ClusterArchive) -> Result<(), Failure> {
     let label = match archive.relation {
         ArchiveRelation::Predecessor => "predecessor",
         ArchiveRelation::Successor => "successor",
+        ArchiveRelation::Other if archive.sibling => "sibling",
         ArchiveRelation::Own | ArchiveRelation::Other | _ => "other",
     };
     let name = archive.name.as_ref().filter(|it| !it.is_empty());

@@ -17,7 +17,7 @@ pub struct Events {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Acknowledge incidents, which ends their advice in `health` and their alert.
+    /// Acknowledge incidents, which ends their findings in `health` and their alert.
     #[command(visible_alias = "acknowledge")]
     Ack {
         /// Leave the incidents after this event open.

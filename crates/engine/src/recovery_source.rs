@@ -5,6 +5,7 @@
 //! covers the terms, indexes and contents of all entries up to its own, so it tells these apart.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use raft::types::{Index, LogId};
 
@@ -54,6 +55,13 @@ pub fn choose(
     }
 }
 
+/// The last entry that archived log reaches without a gap, if it is applied to a state that ends at
+/// `from`. `segments` are sorted by their first entries.
+pub fn continuation(from: u64, segments: impl Iterator<Item = RangeInclusive<u64>>) -> u64 {
+    segments
+        .fold(from, |end, segment| if segment.contains(&(end + 1)) { *segment.end() } else { end })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +90,12 @@ mod tests {
     #[test]
     fn the_longer_log_of_a_deposed_leader_is_not_newer() {
         assert_eq!(chosen("abxyz", 2, "abc"), Ok(RecoverySource::Archive));
+    }
+
+    #[test]
+    fn archived_log_continues_a_state_up_to_the_next_gap() {
+        let end = |from| continuation(from, [1..=3, 6..=9, 7..=8, 10..=12, 14..=15].into_iter());
+        assert_eq!([0, 3, 4, 5, 8, 13, 20].map(end), [3, 3, 4, 12, 12, 15, 20]);
     }
 
     #[test]

@@ -78,4 +78,7 @@ pub enum Unavailable {
          before you stop it"
     )]
     FilesDisplaced,
+    /// The cluster's successor has responded at a member's address.
+    #[error("a recovery has replaced this node's cluster; its /readyz says what to do")]
+    Superseded,
 }

@@ -353,6 +353,9 @@ pub(super) async fn within<T>(
 /// Fails if nodes of another cluster claim this node as their member.
 #[inline]
 pub fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
+    if context.handle.is_superseded() {
+        return Err(superseded(context));
+    }
     if !context.handle.is_claimed() {
         return Ok(());
     }
@@ -362,6 +365,12 @@ pub fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
          node's /v1/status"
             .into(),
     ))
+}
+
+#[cold]
+fn superseded(context: &RequestContext) -> ApiError {
+    let why = context.admission_obstacle.get();
+    why.map_or_else(|| replica::node::Unavailable::Superseded.into(), ApiError::NoCluster)
 }
 
 /// Rejects what a removed member or a node with a stalled disk cannot serve.

@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 
 use crate::context::RequestContext;
 use crate::resources::Resources;
-use crate::{accounts, cluster_settings, events, health, member_names, reachability};
+use crate::{accounts, cluster_settings, health, incidents, member_names, reachability};
 
 /// Starts the tasks on the current runtime.
 #[must_use = "dropping the set ends the tasks"]
@@ -15,7 +15,8 @@ pub fn start_background(context: &RequestContext, resources: &Resources) -> Join
         accounts::maintain(context.clone()).boxed(),
         cluster_settings::compare_members(context.clone()).boxed(),
         member_names::publish(context.clone()).boxed(),
-        events::record_restore(context.clone()).boxed(),
+        incidents::record_restore(context.clone()).boxed(),
+        incidents::record_rivals(context.clone()).boxed(),
         reachability::wait(context.clone()).boxed(),
         health::watch(context.clone()).boxed(),
     ])

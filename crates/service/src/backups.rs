@@ -158,17 +158,35 @@ pub async fn request_full(operation: &Operation<'_>) -> Result<u64, ApiError> {
         let why = "continuous backups are disabled: run `mmapctl backups enable URL`";
         return Err(ApiError::Unprocessable(why.into()));
     }
-    let request = |rows: &mut catalog::Rows| {
+    let request =
+        |record: &mut Record| record.requested_after = record.requested_after.max(Some(after));
+    update_record(handle, operation.time_left(), request).await?;
+    context.archiver.wake();
+    Ok(after)
+}
+
+/// Ends the advice that a recovery has moved the backups.
+pub(crate) async fn confirm_url(handle: &Handle, timeout: Duration) -> Result<(), ApiError> {
+    if Record::of(&handle.local_view()?).is_ok_and(|record| record.previous_url.is_some()) {
+        update_record(handle, timeout, |record| record.previous_url = None).await?;
+    }
+    Ok(())
+}
+
+async fn update_record(
+    handle: &Handle,
+    timeout: Duration,
+    change: impl Fn(&mut Record),
+) -> Result<(), ApiError> {
+    let change = |rows: &mut catalog::Rows| {
         let record = rows.get(Record::ROW).map(|row| Record::decode(row)).transpose();
         let mut record =
             record.map_err(|why| ApiError::Unprocessable(why.to_string()))?.unwrap_or_default();
-        record.requested_after = record.requested_after.max(Some(after));
+        change(&mut record);
         rows.insert(Bytes::from_static(Record::ROW), record.encode().into());
         Ok(())
     };
-    catalog::update(handle, Table::Archive, operation.time_left(), request).await?;
-    context.archiver.wake();
-    Ok(after)
+    catalog::update(handle, Table::Archive, timeout, change).await
 }
 
 impl From<BackupUnavailable> for ApiError {

@@ -14,7 +14,7 @@ use super::operation::Operation;
 use super::peer_requests::{OwnSettingsRequest, ask_others};
 use super::reads::{ReadOptions, Reader};
 use super::writes::wait_for_rules;
-use super::{audit, backup_probe};
+use super::{audit, backup_probe, backups};
 use api::settings::{MemberSetting, Setting, SettingChanges, SettingSource, Settings};
 use credentials::auth::Permission;
 use credentials::pki::Hosts;
@@ -257,6 +257,10 @@ pub async fn change(
         Ok(stored)
     })
     .await?;
+    if changes.contains_key("backup.url") {
+        // An error would claim that the settings are unchanged. The advice just stays.
+        drop(backups::confirm_url(handle, timeout).await);
+    }
     context.archiver.wake();
     Ok(compare(context, &stored).await)
 }

@@ -1,4 +1,4 @@
-//! Lists cluster events, acknowledges incidents, and records the event of a restore.
+//! Lists cluster events, and acknowledges incidents.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use super::reads::ReadOptions;
 use super::{ApiError, Operation, Reader, RequestContext, audit};
 use api::events::ClusterEvents;
 use api::moment;
-use replica::node::restore_note::RestoreNote;
+use archive::ReportedRivals;
 use replica::node::{Consistency, Handle, wall_ms};
-use state::events::{ACKNOWLEDGED, EVENTS_MAX, RESTORED, StoredEvent, acknowledged_id};
-use state::{ClusterEvent, EventKind, Table, rules};
-
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+use state::events::{
+    ACKNOWLEDGED, EVENTS_MAX, RESTORED_ACCESS, RIVALS, StoredEvent, acknowledged_id,
+};
+use state::{ClusterEvent, EventKind, Table};
 
 /// The newest `limit` events, and older incidents that are still open.
 pub async fn list(
@@ -54,13 +54,25 @@ pub async fn acknowledge(
         }
         view.events(EVENTS_MAX, wall_ms())?
     };
-    incidents.retain(|it| it.is_open && through.is_none_or(|id| it.id <= id));
+    incidents.retain(|it| it.is_open);
+    let later =
+        incidents.split_off(incidents.partition_point(|it| through.is_none_or(|id| it.id <= id)));
+    let has = |events: &[StoredEvent], kind| events.iter().any(|it| it.event.kind == kind);
+    let closes = |kind| has(&incidents, kind) && !has(&later, kind);
     if let Some(newest) = incidents.last().map(|it| it.id) {
         let detail = format!("incidents up to event {newest}");
         audit::describe(context, "acknowledge", || detail.clone());
         let change = |rows: &mut Rows| {
             let id = acknowledged_id(rows.get(ACKNOWLEDGED).map(|row| &row[..])).max(newest);
             rows.insert(ACKNOWLEDGED.into(), Bytes::copy_from_slice(&id.to_le_bytes()));
+            if closes(EventKind::AccessRestored) {
+                rows.remove(RESTORED_ACCESS);
+            }
+            if let Some(row) = rows.get_mut(RIVALS).filter(|_| closes(EventKind::SecondCluster)) {
+                let mut rivals = ReportedRivals::decode(Some(row));
+                rivals.acknowledge(wall_ms());
+                *row = rivals.encode().into();
+            }
             Ok(())
         };
         let event =
@@ -71,7 +83,7 @@ pub async fn acknowledge(
 }
 
 /// Records `event` only if `change` modifies a row.
-async fn update(
+pub(crate) async fn update(
     handle: &Handle,
     timeout: Duration,
     change: impl FnMut(&mut Rows) -> Result<(), ApiError>,
@@ -79,31 +91,4 @@ async fn update(
 ) -> Result<(), ApiError> {
     catalog::update_with_event(handle, Table::Events, timeout, change, |_, _| Some(event.clone()))
         .await
-}
-
-/// If this node's data was restored, records that as soon as the feature version has events. Every
-/// restored node tries, and the row [`RESTORED`] lets only the first one succeed.
-pub async fn record_restore(context: RequestContext) {
-    let handle = &context.handle;
-    let timeout = context.config.limits.request_timeout;
-    let Some(note) = handle.restore_note() else { return };
-    let change = |rows: &mut Rows| {
-        rows.insert(RESTORED.into(), handle.cluster_id().into());
-        Ok(())
-    };
-    loop {
-        if handle.until(timeout, |view| view.rules() >= rules::EVENTS).await
-            && update(handle, timeout, change, restore_event(&note)).await.is_ok()
-        {
-            return handle.delete_restore_note();
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-fn restore_event(note: &RestoreNote) -> ClusterEvent {
-    let time = note.point_ms.map(|ms| format!(" ({})", moment::utc(ms))).unwrap_or_default();
-    let detail =
-        format!("restored to revision {}{time} of cluster {:032x}", note.revision, note.source);
-    ClusterEvent::new(EventKind::Restored, wall_ms(), &note.author, &detail)
 }

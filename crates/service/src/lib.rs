@@ -23,6 +23,7 @@ mod error;
 pub mod events;
 pub mod health;
 mod history_start;
+mod incidents;
 mod key_fetches;
 pub mod keys;
 mod lease_access;

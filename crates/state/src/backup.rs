@@ -31,8 +31,12 @@ pub const ACCESS_SETTINGS: [&str; 5] = [
     "backup.kms_key_id",
 ];
 
+/// The row of [`Table::Archive`] that the archiver maintains.
+pub const RECORD: &[u8] = b"record";
 /// The row of [`Table::Archive`] that holds [`View::ancestors`].
 const ANCESTORS: &[u8] = b"ancestors";
+/// The row with their [`Ancestor::replaced_ms`], for the first ones that have it.
+const REPLACED: &[u8] = b"replaced";
 const ANCESTORS_MAX: usize = 64;
 
 /// A cluster from which this one was restored, directly or through others.
@@ -41,6 +45,28 @@ pub struct Ancestor {
     pub cluster: u128,
     /// Its last entry that was restored, or that a recovery deliberately gave up.
     pub index: u64,
+    /// Set if recoveries have replaced it with this cluster, which is then more than a copy. A write
+    /// with a later stamp shows that it still runs.
+    pub replaced_ms: Option<u64>,
+}
+
+impl Ancestor {
+    /// The ancestors of a cluster that is restored from this one, whose own ancestors are `older`.
+    #[must_use]
+    pub fn with_older(self, older: Vec<Self>) -> Vec<Self> {
+        // A copy of a recovered cluster replaces nothing.
+        let inherit = |it: Self| Self { replaced_ms: self.replaced_ms.and(it.replaced_ms), ..it };
+        std::iter::once(self).chain(older.into_iter().map(inherit)).collect()
+    }
+}
+
+/// What a new cluster knows about its backups from the start.
+#[derive(Clone, Debug, Default)]
+pub struct InheritedBackups {
+    /// The cluster settings to store or to remove.
+    pub settings: Vec<(String, Option<String>)>,
+    /// The row [`RECORD`].
+    pub record: Option<Vec<u8>>,
 }
 
 /// Streams a checkpoint without its history. Returns `None` if its rules need the history.
@@ -103,16 +129,19 @@ pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
     Ok(url.is_some_and(|url| !url.is_empty()))
 }
 
-/// Removes the archive's record but keeps the destination, so that a recovered cluster begins its own
-/// archive there. Also stores these cluster settings.
-pub fn restart_archive(db: &mut Db, settings: &[(String, String)]) -> Result<(), StoreError> {
+/// Replaces the archive's record, so that a new cluster begins its own archive.
+pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), StoreError> {
+    let InheritedBackups { settings, record } = inherited;
     let version = View::new(db.published().snapshot()).catalog_version(Table::Settings)?;
-    let rows = settings.iter().cloned().map(|(name, value)| (name.into(), Some(value.into())));
+    let rows = settings.iter().cloned().map(|(name, value)| (name.into(), value.map(Into::into)));
     let request = Command::Batch(Vec::new()).into();
     let index = db.state().applied.index.0;
     let mut txn = db.begin();
     let mut state = State::new(&mut txn, index, &request, &Limits::PRODUCTION)?;
     state.drop_table(Table::Archive)?;
+    if let Some(record) = record {
+        state.add_row(Table::Archive, RECORD, record)?;
+    }
     if !settings.is_empty() {
         state.change_catalog(Table::Settings, version, &rows.collect::<Vec<_>>())?;
     }
@@ -141,16 +170,27 @@ pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), Store
     let mut txn = db.begin();
     let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
     state.add_row(Table::Archive, ANCESTORS, &row)?;
+    let replaced = ancestors.iter().take(ANCESTORS_MAX).map_while(|it| it.replaced_ms);
+    let row: Vec<u8> = replaced.flat_map(u64::to_le_bytes).collect();
+    if !row.is_empty() {
+        state.add_row(Table::Archive, REPLACED, &row)?;
+    }
     txn.commit().map(drop)
 }
 
 impl View {
     /// The clusters from which this one was restored, newest first.
     pub fn ancestors(&self) -> Result<Vec<Ancestor>, StoreError> {
+        let replaced = self.catalog_row(Table::Archive, REPLACED)?.unwrap_or_default();
+        let mut replaced = replaced.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let decode = |bytes: &[u8]| {
             let (cluster, index) = bytes.split_first_chunk()?;
             let index = u64::from_le_bytes(*index.first_chunk()?);
-            Some(Ancestor { cluster: u128::from_le_bytes(*cluster), index })
+            Some(Ancestor {
+                cluster: u128::from_le_bytes(*cluster),
+                index,
+                replaced_ms: replaced.next(),
+            })
         };
         let row = self.catalog_row(Table::Archive, ANCESTORS)?.unwrap_or_default();
         Ok(row.chunks(24).filter_map(decode).collect())

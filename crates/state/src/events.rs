@@ -9,17 +9,17 @@
 //! | 0, ID (big-endian) | the ID and the event |
 //! | 1, kind | the same for the newest incident of this kind, so that later events cannot evict it |
 //! | `last` | the newest ID |
-//! | [`ACKNOWLEDGED`], [`RESTORED`] | written by commands; only these change the table's version |
+//! | [`ACKNOWLEDGED`], and all other names | written by commands; only these change the table's version |
 
 use super::command::event::{ClusterEvent, EventKind};
 use super::marks::number;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
-use super::{Command, Limits, Table, View, rules};
+use super::{Command, Limits, Table, View};
 use store::{Entry, StoreError, Txn};
 
 pub const EVENTS_MAX: u64 = 1000;
-/// How long an incident stays open without an acknowledgement.
+/// How long most incidents stay open without an acknowledgement.
 const OPEN_MS: u64 = 24 * 60 * 60 * 1000;
 
 const LAST: &[u8] = b"last";
@@ -27,13 +27,19 @@ const LAST: &[u8] = b"last";
 pub const ACKNOWLEDGED: &[u8] = b"acknowledged";
 /// The row with the ID of the cluster whose restore was recorded last.
 pub const RESTORED: &[u8] = b"restored";
+/// The row with the last value of `cluster.recover` that was carried out.
+pub const RECOVER_SETTING: &[u8] = b"recover";
+/// The row with the other clusters that [`EventKind::SecondCluster`] has reported.
+pub const RIVALS: &[u8] = b"rivals";
+/// The row with the names for an open [`EventKind::AccessRestored`], whose event has only their number.
+pub const RESTORED_ACCESS: &[u8] = b"access";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEvent {
     /// Counts from 1, without gaps.
     pub id: u64,
     pub event: ClusterEvent,
-    /// An incident of the last day that nobody has acknowledged.
+    /// An incident that has neither expired nor been acknowledged.
     pub is_open: bool,
 }
 
@@ -58,7 +64,7 @@ pub(super) fn record_attached(
     encoded: &[u8],
     limits: &Limits,
 ) -> Result<(), StoreError> {
-    let event = ClusterEvent::decode(encoded).filter(|_| txn.state().rules >= rules::EVENTS);
+    let event = ClusterEvent::decode(encoded).filter(|it| txn.state().rules >= it.kind.rules());
     let Some(event) = event else { return Ok(()) };
     let request = Command::Batch(Vec::new()).into();
     let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
@@ -114,7 +120,8 @@ impl View {
         let event = row.get(size_of::<u64>()..).and_then(ClusterEvent::decode);
         let event = event.ok_or_else(|| corrupt("cluster event"))?;
         let is_open = EventKind::INCIDENTS.contains(&event.kind)
-            && now_ms.saturating_sub(event.wall_ms) < OPEN_MS
+            && (event.kind.needs_acknowledgement()
+                || now_ms.saturating_sub(event.wall_ms) < OPEN_MS)
             && id > acknowledged_id(self.catalog_row(Table::Events, ACKNOWLEDGED)?);
         Ok(Some(StoredEvent { id, event, is_open }))
     }

@@ -209,7 +209,7 @@ fn apply_command(
             && (it.lease_owner.is_none() || rules >= rules::LEASE_OWNER)
             && (it.caller.is_none() || rules >= rules::CALLER_NAMES)
             && (it.allowance.is_none() || rules >= rules::ALLOWANCES)
-            && (it.event.is_none() || rules >= rules::EVENTS)
+            && it.event.as_ref().is_none_or(|event| rules >= event.kind.rules())
     });
     let Some(request) = request else { return Ok(Applied::Unknown) };
     if let Some(authorized) = request.accounts_version {

@@ -373,7 +373,10 @@ pub(super) fn bind(address: SocketAddr, setting: &str) -> Result<TcpListener, Fa
 }
 
 pub(super) fn create_directory(path: &Path) -> Result<(), Fatal> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_failure(path))
+    let missing: Vec<_> = path.ancestors().take_while(|it| !it.exists()).collect();
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_failure(path))?;
+    missing.into_iter().rev().for_each(store::disk::give_to_folder);
+    Ok(())
 }
 
 /// Loads the operator's files without the generated one.

@@ -82,6 +82,7 @@ fn failure(error: impl Into<Error>) -> Failure {
 async fn with_archive<T: Send + 'static>(
     destination: Destination,
     identity: Option<PathBuf>,
+    target: Target,
     read: impl FnOnce(&Archive<'_>, &Path) -> Result<T, Error> + Send + 'static,
 ) -> Result<(T, Vec<String>), Failure> {
     if let Some(identity) = &identity {
@@ -104,7 +105,7 @@ async fn with_archive<T: Send + 'static>(
             }
             show_progress(&bar, progress);
         };
-        let archive = Archive::open(destination, identity.as_deref(), &report)
+        let archive = Archive::open(destination, identity.as_deref(), target, &report)
             .map(|archive| archive.with_memory(crate::server::memory::automatic_limit()));
         let found = archive.and_then(|archive| read(&archive, &file));
         bar.finish_and_clear();
@@ -135,8 +136,9 @@ async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failu
     let ArchiveQuery { identity, revision, at, range } = query;
     show_time(at);
     let destination = destination(url)?;
-    let read = with_archive(destination, identity, move |archive, file| {
-        archive.inspect(file, Target::new(revision, at), |view| {
+    let target = Target::new(revision, at);
+    let read = with_archive(destination, identity, target, move |archive, file| {
+        archive.predecessor_at(target)?.as_ref().unwrap_or(archive).inspect(file, target, |view| {
             let mut keys = BTreeMap::new();
             view.scan(&Range::of(&range), |item| {
                 let entry = entry(&item, view.time_ms());
@@ -166,12 +168,13 @@ async fn read_changes(
     let ArchiveQuery { identity, revision, at, range } = query;
     show_time(at);
     let (sender, mut receiver) = mpsc::channel(1);
-    let replay = with_archive(destination(url)?, identity, move |archive, file| {
+    let target = Target::new(revision, at);
+    let replay = with_archive(destination(url)?, identity, target, move |archive, file| {
         let mut send = |changes, now_ms| match sender.blocking_send((changes, now_ms)) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         };
-        match Target::new(revision, at) {
+        match target {
             Target::Latest => archive.all_changes(file, &range, to, &mut send),
             from @ (Target::Revision(_) | Target::Time(_)) => {
                 archive.changes(file, &range, from, to, &mut send)
@@ -234,9 +237,11 @@ async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure>
         // The operator's keys will sign requests to it.
         show::aside(&format!("using {}", show::text(service.as_bytes())));
     }
-    let check = with_archive(destination, identity, move |archive, file| {
-        let (reached, keys) =
-            archive.inspect(file, Target::new(revision, at), |it| Ok(it.keys()))?;
+    let target = Target::new(revision, at);
+    let check = with_archive(destination, identity, target, move |archive, file| {
+        let predecessor = archive.predecessor_at(target)?;
+        let archive = predecessor.as_ref().unwrap_or(archive);
+        let (reached, keys) = archive.inspect(file, target, |it| Ok(it.keys()))?;
         Ok((archive.url().to_owned(), reached, keys, check_database(file)?))
     });
     let ((url, Reached { point, full, is_latest }, keys, findings), warnings) = check.await?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use indicatif::ProgressStyle;
 
-use super::node_files::{NodeFiles, bar};
+use super::node_files::{NodeFiles, bar, open_store};
 use crate::cli::output::print_warnings;
 use crate::exit::{Exit, Fatal};
 use archive::Target;
@@ -16,7 +16,7 @@ use archive::recovery::{ArchiveUrl, Inputs, RecoverySource, plan};
 use files::Draft;
 use replica::node::backup::Backup;
 use replica::node::node_ids;
-use replica::node::offline::{Files, Survey};
+use replica::node::offline::Survey;
 use settings::Config;
 
 /// Writes a backup for `mmapd restore` from the files of a stopped node, without changing them. The
@@ -42,8 +42,7 @@ const TICK: Duration = Duration::from_millis(100);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn backup(args: &BackupArgs) -> Result<Exit, Fatal> {
-    let config = args.node_files.load()?;
-    let files = Files::open(&config.storage.db, &config.storage.log)?;
+    let (config, files) = open_store(args.node_files.load()?)?;
     if fs::symlink_metadata(&args.file).is_ok() {
         let message = format!("{} already exists; nothing was written", args.file.display());
         return Err(Fatal { exit: Exit::Usage, message });
@@ -89,11 +88,16 @@ fn archive_warning(config: Config, survey: Survey) -> Option<String> {
             url: ArchiveUrl::Stored,
             identity: (&config.backup.identity, "backup.identity"),
             target: Target::Latest,
+            is_rehearsal: false,
         };
         let plan = plan(inputs, &drop).map_err(|error| error.to_string())?;
         let newer = plan.archive.filter(|_| plan.source == RecoverySource::Archive);
         Ok(newer.map(|it| {
-            format!("the archive {} is newer than this backup, and ends at {}", it.url(), it.latest)
+            format!(
+                "the archive {} is newer than this backup, and ends at {}",
+                it.url(),
+                plan.latest
+            )
         }))
     };
     let (sender, compared) = mpsc::channel::<Result<_, String>>();

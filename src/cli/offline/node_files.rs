@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::cli::output::print_warnings;
 use crate::exit::{Exit, Fatal};
 use crate::server::managed::CONFIG_FILE;
-use replica::node::offline::Files;
+use replica::node::offline::{Files, quarantined_logs};
 use settings::{Config, Flag, Loaded, Sources, environment, load_with};
 
 /// The files of a stopped node. The defaults are those of the daemon.
@@ -137,11 +137,31 @@ impl Paths {
 
     /// Loads the settings, then opens and locks the files.
     pub(crate) fn open(&self) -> Result<(Config, Files), Fatal> {
-        let config =
-            self.node_files.load_with(self.at_db.as_ref(), self.at_log.as_ref(), Vec::new())?;
-        let files = Files::open(&config.storage.db, &config.storage.log)?;
-        Ok((config, files))
+        open_store(self.node_files.load_with(
+            self.at_db.as_ref(),
+            self.at_log.as_ref(),
+            Vec::new(),
+        )?)
     }
+}
+
+/// Opens and locks the files. A database in quarantine gets the log that was moved with it.
+pub(crate) fn open_store(mut config: Config) -> Result<(Config, Files), Fatal> {
+    let settings::Storage { db, log, .. } = &mut config.storage;
+    let candidates = db.canonicalize().ok().and_then(|db| quarantined_logs(&db, log));
+    if let Some(found) = candidates.into_iter().flatten().find(|it| it.join("hard.state").exists())
+    {
+        *log = found;
+    }
+    let files = Files::open(db, log)?;
+    if !files.has_log()? {
+        print_warnings(&[format!(
+            "{} has no log, so all writes after the database's last checkpoint are missing; if the \
+             log is elsewhere, pass --db and --log",
+            log.display()
+        )]);
+    }
+    Ok((config, files))
 }
 
 /// A progress bar on standard error. It is hidden if that is not a terminal.

@@ -12,7 +12,7 @@ use crate::cli::output::print_warnings;
 use crate::exit::{Exit, Fatal};
 use crate::server::etcd_member::keep_etcd_out;
 use api::moment;
-use archive::{Archive, Destination, Error, Fault, Reached, Target};
+use archive::{Archive, Destination, Error, Fault, Target};
 use ctl::show;
 use replica::node::backup::{BackupError, BackupReader};
 use replica::node::offline::restore::{
@@ -148,6 +148,12 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
 }
 
 fn from_file(config: &Config, path: &Path, args: &RestoreArgs) -> Result<Restored, Fatal> {
+    // The message does not quote the URL, which may contain a password.
+    if path.is_dir() || (!path.exists() && path.to_string_lossy().contains("://")) {
+        let message = "a URL or a directory cannot be read as a backup file; to restore continuous \
+                       backups, use `mmapd restore --from URL`";
+        return Err(Fatal { exit: Exit::Io, message: message.into() });
+    }
     let import =
         is_snapshot(path).then(|| Import::open(path, config, args.skip_hash_check)).transpose()?;
     let name = path.display().to_string();
@@ -209,12 +215,17 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     }
     let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
     let report = |event| show_progress(&progress, event);
-    let archive = Archive::open(destination, args.identity.as_deref(), &report)?
+    let archive = Archive::open(destination, args.identity.as_deref(), target, &report)?
         .with_memory(crate::server::memory::offline_limit(config));
-    let fill = |draft: &mut Draft| archive.restore(draft, target);
+    let fill = |draft: &mut Draft| {
+        archive.restore_copy(draft, target).map(|point| (point, draft.details.access.clone()))
+    };
     let outcome = restore_node(&lock(config)?, config, args.bump, fill);
     progress.finish_and_clear();
-    let (done, Reached { point, .. }) = outcome?;
+    let (done, (point, access)) = outcome?;
+    print_warnings(
+        &access.lines().map(|line| format!("restored access: {line}")).collect::<Vec<_>>(),
+    );
     let others = format!("to restore the same point again, add --revision {}", point.index);
     Ok((done, format!("reached {point}; {others}")))
 }
@@ -232,6 +243,7 @@ impl From<Error> for Fatal {
             },
             Error::NotCovered(_) => Exit::Failure,
         };
-        Self { exit, message: error.to_string() }
+        let remedy = error.remedy().map(|it| format!("; {it}")).unwrap_or_default();
+        Self { exit, message: format!("{error}{remedy}") }
     }
 }

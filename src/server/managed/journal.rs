@@ -21,9 +21,13 @@ pub(crate) enum Journal {
     Begun {
         from: String,
         inherited: Option<Box<Inherited>>,
+        #[serde(default)]
+        is_rehearsal: bool,
     },
     Finished {
         cluster: String,
+        #[serde(default)]
+        is_rehearsal: bool,
     },
 }
 
@@ -33,6 +37,8 @@ pub(crate) struct Inherited {
     pub(crate) roster: Roster,
     /// The key of the roster's CA in PEM. Empty if the successor gets a new CA.
     pub(crate) ca_key: String,
+    /// The last recovered entry of the roster's cluster.
+    pub(crate) last_entry: Option<u64>,
 }
 
 fn path(config: &Config) -> PathBuf {
@@ -49,8 +55,13 @@ impl Journal {
         let Some(stored) = stored.map(|it| format!("{:032x}", it.cluster)) else { return Ok(None) };
         Ok(Some(journal).filter(|journal| match journal {
             Self::Begun { from, .. } => *from != stored,
-            Self::Finished { cluster } => *cluster == stored,
+            Self::Finished { cluster, .. } => *cluster == stored,
         }))
+    }
+
+    pub(crate) fn is_rehearsal(&self) -> bool {
+        let (Self::Begun { is_rehearsal, .. } | Self::Finished { is_rehearsal, .. }) = self;
+        *is_rehearsal
     }
 
     pub(crate) fn write(&self, config: &Config) -> Result<(), Fatal> {

@@ -11,9 +11,11 @@ use futures_util::future::join_all;
 
 use super::{block_on, conflict, files};
 use crate::exit::Fatal;
+use ::files::shell_word;
 use credentials::pki::Roster;
 use replica::node::Handle;
-use replica::peers::inquiry::is_successor;
+use replica::node::offline::Files;
+use replica::peers::inquiry::succession;
 use settings::{Config, TlsFiles};
 
 /// An unreachable peer delays every start by this much.
@@ -21,26 +23,51 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The file has the old cluster's ID, a space, and the successor's URL.
+/// The file has the old cluster's ID, the successor's URL and, if it is known, the last recovered entry,
+/// separated by spaces.
 fn marker(tls: &TlsFiles) -> PathBuf {
     tls.roster().with_file_name("successor")
 }
 
-fn replaced(roster: &Roster, url: &str) -> Fatal {
-    conflict(format!(
-        "`mmapd recover` has replaced cluster {}, and its successor responded at {url}. Keep this \
-         node's directory if it may have writes that the recovery lacked, and run `mmapd join` \
-         with an empty one",
-        roster.cluster
-    ))
+struct Successor {
+    url: String,
+    last_entry: Option<u64>,
+}
+
+impl Successor {
+    /// `committed` is this node's last committed entry.
+    fn explain(self, config: &Config, roster: &Roster, committed: u64) -> Fatal {
+        let has = match self.last_entry.filter(|last| *last < committed) {
+            Some(last) => format!("has the committed entries {} to {committed}", last + 1),
+            None => "may have writes".into(),
+        };
+        conflict(format!(
+            "`mmapd recover` has replaced cluster {}, and its successor responded at {}. This node \
+             {has} that the successor lacks, so keep its directory; `mmapd export {} {}` prints its \
+             keys. Run `mmapd join` with an empty directory",
+            roster.cluster,
+            self.url,
+            shell_word(&config.storage.db),
+            shell_word(&config.storage.log),
+        ))
+    }
+}
+
+/// The last committed entry of a node that is not running; 0 if its files are unreadable.
+fn stored_commit(config: &Config) -> u64 {
+    let files = Files::open(&config.storage.db, &config.storage.log);
+    files.and_then(|files| files.last_commit()).map_or(0, |(_, entry)| entry.index.0)
 }
 
 /// Fails if this node has met its cluster's successor before.
-pub(crate) fn refuse_known(tls: &TlsFiles, roster: &Roster) -> Result<(), Fatal> {
-    match files::read(&marker(tls))?.trim().split_once(' ') {
-        Some((cluster, url)) if cluster == roster.cluster => Err(replaced(roster, url)),
-        Some(_) | None => Ok(()),
-    }
+pub(crate) fn refuse_known(config: &Config, roster: &Roster) -> Result<(), Fatal> {
+    let text = files::read(&marker(&config.tls))?;
+    let mut words = text.split_whitespace();
+    let Some(url) = words.next().filter(|it| *it == roster.cluster).and(words.next()) else {
+        return Ok(());
+    };
+    let last_entry = words.next().and_then(|it| it.parse().ok());
+    Err(Successor { url: url.into(), last_entry }.explain(config, roster, stored_commit(config)))
 }
 
 /// Fails if the cluster has a successor, so that the node does not serve a single request.
@@ -49,8 +76,9 @@ pub(crate) fn refuse_succeeded(config: &Config) -> Result<(), Fatal> {
         return Ok(());
     }
     let Some(roster) = files::read_roster(&config.tls)? else { return Ok(()) };
-    refuse_known(&config.tls, &roster)?;
-    block_on(search(config, &roster, |_| true, STARTUP_TIMEOUT))
+    refuse_known(config, &roster)?;
+    let found = block_on(async { Ok(search(config, &roster, |_| true, STARTUP_TIMEOUT).await) })?;
+    found.map_or(Ok(()), |it| Err(it.explain(config, &roster, stored_commit(config))))
 }
 
 /// Returns when a successor responds in place of a peer.
@@ -69,9 +97,9 @@ pub(crate) async fn until_succeeded(handle: &Handle, config: &Config) -> Fatal {
         }
         let is_missed = |id| !has_leader || errors.iter().any(|(peer, _)| *peer == id);
         if let Ok(Some(roster)) = files::read_roster(&config.tls)
-            && let Err(fatal) = search(config, &roster, is_missed, TIMEOUT).await
+            && let Some(found) = search(config, &roster, is_missed, TIMEOUT).await
         {
-            return fatal;
+            return found.explain(config, &roster, handle.status().commit_index);
         }
     }
 }
@@ -81,13 +109,16 @@ async fn search(
     roster: &Roster,
     is_asked: impl Fn(u64) -> bool,
     timeout: Duration,
-) -> Result<(), Fatal> {
+) -> Option<Successor> {
     let peers = roster.members.iter().filter(|(id, _)| **id != config.node.id && is_asked(**id));
     let requests = peers.map(|(_, peer)| async move {
-        is_successor(&peer.url, roster, timeout).await.then_some(&peer.url)
+        let last_entry = succession(&peer.url, roster, timeout).await?.last_entry;
+        Some(Successor { url: peer.url.clone(), last_entry })
     });
-    let Some(url) = join_all(requests).await.into_iter().flatten().next() else { return Ok(()) };
+    let found = join_all(requests).await.into_iter().flatten().next()?;
+    let entry = found.last_entry.map(|it| format!(" {it}")).unwrap_or_default();
     // With a full disk the node stops too, and its next start asks again.
-    let _ = files::write(&marker(&config.tls), &format!("{} {url}\n", roster.cluster));
-    Err(replaced(roster, url))
+    let _ =
+        files::write(&marker(&config.tls), &format!("{} {}{entry}\n", roster.cluster, found.url));
+    Some(found)
 }

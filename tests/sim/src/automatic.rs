@@ -18,6 +18,7 @@ mod disaster;
 pub(crate) mod machine;
 mod recovery;
 mod sources;
+mod splits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -62,6 +63,8 @@ enum Plan {
     /// Three listed nodes, and one with `cluster.join`.
     Joining,
     Disaster(Disaster, u64),
+    /// Operators run `mmapd recover` on any of five machines, whether or not the cluster is lost.
+    Splits,
 }
 
 #[derive(Clone)]
@@ -69,6 +72,7 @@ struct Write {
     cluster: u128,
     waiter: u64,
     key: String,
+    sent_at: u64,
 }
 
 /// How often each situation occurred.
@@ -114,6 +118,7 @@ impl World {
             | Plan::Disaster(_, size) => size,
             Plan::Joining => JOINER,
             Plan::Scaling => 3,
+            Plan::Splits => 5,
         };
         Self {
             lab: Lab::new(0, |_| files),
@@ -239,7 +244,7 @@ impl World {
             Plan::Reckless(_) => return others.iter().any(|it| self.machines[it].volume.is_some()),
             Plan::Fixed(size) => (size - 1) / 2,
             Plan::Scaling | Plan::Joining => 1,
-            Plan::Outgrown(..) | Plan::Disaster(..) => 0,
+            Plan::Outgrown(..) | Plan::Disaster(..) | Plan::Splits => 0,
         };
         let members = self.ruling.1.members();
         others
@@ -385,16 +390,24 @@ impl World {
             self.fault();
         }
         if let Some(leader) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
-            let key = format!("k{}", self.now);
-            let waiter = self.lab.put(leader, &key, "x");
-            self.writes.push(Write { cluster: self.lab.clusters[&leader], waiter, key });
+            self.write(leader, format!("k{}", self.now));
             self.observe();
         }
     }
 
+    fn write(&mut self, leader: u64, key: String) {
+        let waiter = self.lab.put(leader, &key, "x");
+        self.writes.push(Write {
+            cluster: self.lab.clusters[&leader],
+            waiter,
+            key,
+            sent_at: self.now,
+        });
+    }
+
     /// Checks that every member has what the current cluster has acknowledged.
     fn check_writes(&mut self) {
-        for Write { cluster, waiter, key } in self.writes.clone() {
+        for Write { cluster, waiter, key, .. } in self.writes.clone() {
             if Some(cluster) == self.cluster && self.lab.is_written(waiter) {
                 self.count("acknowledged");
                 for id in 1..=self.desired {
@@ -421,6 +434,9 @@ impl World {
         }
         if let Plan::Disaster(disaster, _) = self.plan {
             return self.run_disaster(disaster);
+        }
+        if self.plan == Plan::Splits {
+            return self.run_splits();
         }
         for _ in 0..CHAOS_TICKS {
             self.chaos_tick(12);
@@ -477,8 +493,13 @@ fn no_plan_for_a_bug_breaks_a_recovery() {
     run_seeds(plan, &bugs, &situations);
 }
 
+#[test]
+fn no_plan_for_a_bug_hides_a_second_cluster() {
+    run_seeds(|_| Plan::Splits, &["sibling_ignored"], splits::SITUATIONS);
+}
+
 /// `SIM_SEEDS=1000` runs more seeds, from seed 1 or from `SIM_FIRST`. `tests/mutants/bugs` runs this
-/// with each of `bugs`, from `crates/engine/bugs`. Each of `situations` must occur.
+/// with each of `bugs`, from `crates/*/bugs`. Each of `situations` must occur.
 fn run_seeds(plan: fn(u64) -> Plan, bugs: &[&str], situations: &[&str]) {
     if std::env::var("BUG").is_ok_and(|bug| !bugs.contains(&&*bug)) {
         return;
@@ -500,7 +521,7 @@ fn run_seeds(plan: fn(u64) -> Plan, bugs: &[&str], situations: &[&str]) {
     println!("{total:?}");
     if seeds >= SEEDS {
         let common = ["acknowledged", "crashed in a change", "joined", "volumes returned"];
-        for what in common.iter().chain(situations) {
+        for what in common.iter().filter(|_| plan(first) != Plan::Splits).chain(situations) {
             assert!(total.contains_key(what), "never {what}: {total:?}");
         }
     }

@@ -69,7 +69,7 @@ pub struct BackupsBody {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "archives": [{
         "url": "s3://backups/mmapd/5f0c1e7a9b3d4c2e8a6f0b1d2c3e4f50", "name": "production",
-        "relation": "own", "last_revision": 90, "has_backup": true, "latest": true
+        "relation": "own", "sibling": false, "last_revision": 90, "has_backup": true, "latest": true
     }],
     "checked_at": "2026-12-26T14:05:10.000Z", "error": null
 })))]
@@ -94,6 +94,9 @@ pub struct ClusterArchive {
     pub name: Option<String>,
     /// How that cluster is related to this one.
     pub relation: ArchiveRelation,
+    /// Whether another recovery of a predecessor created that cluster. Its relation is then `other`.
+    #[serde(default)]
+    pub sibling: bool,
     /// The newest revision in the archive.
     pub last_revision: u64,
     /// Whether a full backup was completed.

@@ -47,6 +47,10 @@ impl archiver::Bucket for ClusterBucket {
         self.bucket.is_directory()
     }
 
+    async fn has_neighbour(&self) -> Result<bool, Fault> {
+        Ok(self.bucket.parent().archives()?.iter().any(|it| it.url != self.bucket.url))
+    }
+
     async fn create(&self) -> Result<(), Fault> {
         self.bucket.create()
     }

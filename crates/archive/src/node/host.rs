@@ -36,6 +36,8 @@ pub(super) struct NodeHost {
     decoded: Mutex<Option<Arc<Decoded>>>,
     /// The last bucket, so that its connections are reused.
     opened: Mutex<Option<(settings::Backup, Bucket)>>,
+    /// The archiver's bucket. `opened` may be a destination that was only tested.
+    in_use: Mutex<Option<Bucket>>,
 }
 
 /// The contents of the tables at their versions.
@@ -65,6 +67,7 @@ impl NodeHost {
             is_stopping: AtomicBool::new(false),
             decoded: Mutex::default(),
             opened: Mutex::default(),
+            in_use: Mutex::default(),
         }
     }
 
@@ -161,6 +164,10 @@ impl NodeHost {
         Ok(opened.insert((settings, bucket.below(&self.node.cluster_id()))).1.clone())
     }
 
+    pub(super) fn sas_expires_ms(&self) -> Option<u64> {
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.sas_expires_ms()
+    }
+
     async fn ask<T: DeserializeOwned>(&self, id: u64, path: &str) -> Option<T> {
         let request = self.node.relay(NodeId(id), "GET", path, Bytes::new(), PEER_TIMEOUT);
         serde_json::from_slice(&request.await.ok()?.body).ok()
@@ -253,10 +260,7 @@ impl Host for NodeHost {
 
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault> {
         let view = self.node.local_view().map_err(Fault::unavailable)?;
-        let ancestors = view.ancestors().map_err(Fault::unavailable)?.into_iter();
-        Ok(ancestors
-            .map(|it| Predecessor { cluster: format!("{:032x}", it.cluster), index: it.index })
-            .collect())
+        Ok(view.ancestors().map_err(Fault::unavailable)?.into_iter().map(Into::into).collect())
     }
 
     async fn begin_backup(&self) -> Result<(Snapshot, FullBackup), Fault> {
@@ -294,6 +298,8 @@ impl Host for NodeHost {
     }
 
     fn open(&self, target: &Target, compresses: bool) -> Result<ClusterBucket, Fault> {
-        ClusterBucket::new(self.bucket(target)?, &target.recipients, compresses)
+        let bucket = self.bucket(target)?;
+        *self.in_use.lock().unwrap_or_else(PoisonError::into_inner) = Some(bucket.clone());
+        ClusterBucket::new(bucket, &target.recipients, compresses)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::bucket::Bucket;
@@ -19,6 +19,7 @@ use crate::destination::Destination;
 use crate::encryption::Recipients;
 use api::answers::{Archives, BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
+use archiver::witness::Rival;
 use archiver::{Fault, Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
 use forecast::Forecast;
@@ -62,6 +63,8 @@ struct Shared {
     host: NodeHost,
     archiver: archiver::Archiver<ClusterBucket>,
     forecast: Mutex<Forecast>,
+    /// Signals each listing of the other archives.
+    listed: Notify,
     /// Counts the calls of [`Shared::wake`].
     wakeups: Mutex<u64>,
     woken: Condvar,
@@ -76,6 +79,7 @@ impl Archiver {
                 host: NodeHost::new(config, node),
                 archiver: archiver::Archiver::default(),
                 forecast: Mutex::default(),
+                listed: Notify::new(),
                 wakeups: Mutex::default(),
                 woken: Condvar::new(),
                 has_finished: watch::Sender::new(false),
@@ -167,6 +171,14 @@ impl Archiver {
         self.0.get().and_then(list).unwrap_or_default()
     }
 
+    /// Waits until this node, as the leader, has listed the other archives again. `None` unless the
+    /// archiver was started.
+    pub async fn next_rivals(&self) -> Option<Vec<Rival>> {
+        let shared = self.0.get()?;
+        shared.listed.notified().await;
+        Some(shared.rivals())
+    }
+
     /// This node's own settings, and why it raises the `backup` alarm.
     #[must_use]
     pub fn node_status(&self) -> Option<NodeBackups> {
@@ -195,6 +207,7 @@ impl Archiver {
             checked_ms: archiver.checked_ms(&seen),
             verified_ms: archiver.verified_ms(&seen),
             verify_interval_ms: seen.timing.verify_interval,
+            sas_expires_ms: host.sas_expires_ms(),
             restore: Some(self.0.get()?.restore_evidence(&seen)),
         })
     }

@@ -20,6 +20,8 @@ struct Neighbour {
     manifests: BTreeMap<String, Manifest>,
     /// The prefix of the newest segment's name.
     log_end: Option<String>,
+    /// [`Summary::written_ms`], which the end of the log may lack.
+    written_ms: u64,
 }
 
 impl Neighbours {
@@ -64,6 +66,9 @@ impl Neighbour {
         let inventory = Inventory::new(listed, self.manifests.clone(), &BTreeSet::new());
         let newest = inventory.segments.iter().max_by_key(|it| it.last);
         self.log_end = newest.map(|it| format!("log/{:020}", it.first));
-        Ok(Summary::of(bucket.name(), &inventory))
+        Ok(Summary::of(bucket.name(), &inventory).map(|summary| {
+            self.written_ms = self.written_ms.max(summary.written_ms);
+            Summary { written_ms: self.written_ms, ..summary }
+        }))
     }
 }

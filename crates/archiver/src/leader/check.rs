@@ -57,7 +57,7 @@ impl<H: Host> Round<'_, H> {
         if self.session().unreported_loss.is_some() {
             self.update(|_| {}).await?;
         }
-        if let Err(fault) = self.may_write(is_empty) {
+        if let Err(fault) = self.may_write(is_empty).await {
             self.archiver.state().permit = None;
             return Err(fault);
         }
@@ -302,12 +302,18 @@ impl<H: Host> Round<'_, H> {
         Err(Fault::Config(halt.explain() + &unwritten.unwrap_or_default()))
     }
 
-    fn may_write(&self, is_empty: bool) -> Result<(), Fault> {
-        let Record { full, requested_after, target, .. } = self.record();
+    /// Whether the destination lacks an archive that was there, given that this cluster's is empty.
+    async fn is_archive_missing(&self) -> Result<bool, Fault> {
+        let Record { full, is_inherited, .. } = self.record();
+        Ok(full.is_some() || (is_inherited && !self.bucket().has_neighbour().await?))
+    }
+
+    async fn may_write(&self, is_empty: bool) -> Result<(), Fault> {
+        let Record { requested_after, target, .. } = self.record();
         let bucket = self.bucket();
         // A request that has failed must not fill a mount point that is empty much later.
         let is_requested = requested_after > self.evidence(|evidence| evidence.attempted_request);
-        if is_empty && bucket.is_directory() && full.is_some() && !is_requested {
+        if is_empty && bucket.is_directory() && !is_requested && self.is_archive_missing().await? {
             let remedy = if self.leader.has_records {
                 "with `mmapctl backups now`"
             } else {

@@ -131,6 +131,7 @@ impl<H: Host> Round<'_, H> {
             parts: Vec::new(),
             predecessors: self.host.predecessors()?,
             cluster_name: Some(self.host.cluster_name().to_owned()),
+            url: Some(self.session().target.url.clone()),
         };
         while let Some(part) = self.host.next_part(&mut backup).await? {
             let stem = format!("parts/{index:020}-{:06}", manifest.parts.len());
@@ -318,8 +319,24 @@ impl<H: Host> Round<'_, H> {
         if current != base {
             return Ok(());
         }
+        let deleted = self.delete(&manifests).await;
+        if matches!(deleted, Err(Fault::Denied(_))) {
+            // A bucket that locks objects for longer than `backup.retention` always has a locked
+            // manifest among the expired ones. The data before that manifest must not pile up.
+            let (current, left) = self.expired();
+            let oldest = left.manifests.first().and_then(|name| index_in("full", name));
+            if let Some(oldest) = oldest.filter(|_| current == base) {
+                let older = self.evidence(|it| retention::expired(&it.inventory, oldest));
+                self.delete(&older.data).await?;
+            }
+        }
+        deleted?;
+        self.delete(&data).await
+    }
+
+    async fn delete(&mut self, objects: &[String]) -> Result<(), Fault> {
         let bucket = self.bucket();
-        for names in manifests.chunks(DELETE_BATCH).chain(data.chunks(DELETE_BATCH)) {
+        for names in objects.chunks(DELETE_BATCH) {
             let deleted = bucket.delete(names).await;
             // A request that fails may have deleted some of them.
             if deleted.is_err() {

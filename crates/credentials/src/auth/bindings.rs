@@ -56,7 +56,7 @@ impl Binding {
     }
 
     /// Whether every token that matches `other` also matches this binding.
-    fn includes(&self, other: &Self) -> bool {
+    pub(super) fn includes(&self, other: &Self) -> bool {
         self.issuer == other.issuer
             && self.claims.iter().all(|(pointer, value)| other.claims.get(pointer) == Some(value))
     }

@@ -18,6 +18,7 @@ pub use hosts::{Hosts, certifiable_host, host_of, is_certifiable};
 pub use keys::{CLOCK_SKEW, PrivateKey, PublicKey};
 pub use roster::{Authority, Member, Roster, Rotation};
 pub use rotation::{LocalCredentials, RotationStep};
+pub use succession::Succession;
 
 #[cfg(test)]
 pub(crate) use roster::tests::roster_of;

@@ -8,8 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::{PkiError, PrivateKey, Roster};
 
-/// The members of up to this many earlier clusters can be stopped.
-const PROOFS_MAX: usize = 16;
+/// Each earlier cluster has a proof, and may have a second item, `PROOF@LAST_ENTRY`.
+const ITEMS_MAX: usize = 32;
+
+/// What a member learns from its cluster's successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Succession {
+    /// The old cluster's last entry that was recovered. Release 0.5.0 does not record it.
+    pub last_entry: Option<u64>,
+}
 
 /// It is not DER, so no signature of it is that of a certificate.
 fn statement(cluster: &str) -> String {
@@ -18,17 +25,33 @@ fn statement(cluster: &str) -> String {
 
 impl Roster {
     /// The [`Self::succession`] of the cluster that replaces this one.
-    pub fn sign_succession(&self, ca_key: &PrivateKey) -> Result<Vec<String>, PkiError> {
+    pub fn sign_succession(
+        &self,
+        ca_key: &PrivateKey,
+        last_entry: Option<u64>,
+    ) -> Result<Vec<String>, PkiError> {
         let proof = STANDARD.encode(ca_key.sign_message(statement(&self.cluster).as_bytes())?);
-        Ok(std::iter::once(proof).chain(self.succession.clone()).take(PROOFS_MAX).collect())
+        let entry = last_entry.map(|index| format!("{proof}@{index}"));
+        Ok([proof]
+            .into_iter()
+            .chain(entry)
+            .chain(self.succession.clone())
+            .take(ITEMS_MAX)
+            .collect())
     }
 
-    /// Whether another cluster's [`Self::succession`] proves that it has replaced this one.
+    /// `None` unless another cluster's [`Self::succession`] proves that it has replaced this one.
     #[must_use]
-    pub fn is_succeeded_by(&self, proofs: &[String]) -> bool {
+    pub fn verify_succession(&self, items: &[String]) -> Option<Succession> {
         let statement = statement(&self.cluster);
-        let mut signatures = proofs.iter().take(PROOFS_MAX).flat_map(|it| STANDARD.decode(it));
-        signatures.any(|it| self.authorities().any(|ca| ca.key.verifies(statement.as_bytes(), &it)))
+        let is_valid = |signature: Vec<u8>| {
+            self.authorities().any(|ca| ca.key.verifies(statement.as_bytes(), &signature))
+        };
+        let proof =
+            items.iter().take(ITEMS_MAX).find(|it| STANDARD.decode(it).is_ok_and(is_valid))?;
+        let prefix = format!("{proof}@");
+        let last_entry = items.iter().find_map(|it| it.strip_prefix(&prefix)?.parse().ok());
+        Some(Succession { last_entry })
     }
 }
 
@@ -40,18 +63,22 @@ mod tests {
     #[test]
     fn a_proof_needs_the_ca_key_and_stops_only_predecessors() {
         let (first, ca_key) = roster_of(&[]);
-        let recover = |old: &Roster, cluster: &str| Roster {
+        let recover = |old: &Roster, cluster: &str, last_entry| Roster {
             cluster: cluster.into(),
-            succession: old.sign_succession(&ca_key).unwrap(),
+            succession: old.sign_succession(&ca_key, last_entry).unwrap(),
             ..old.clone()
         };
-        let second = recover(&first, "second");
-        let third = recover(&second, "third");
-        let stopped = [&first, &second, &third].map(|it| it.is_succeeded_by(&third.succession));
-        assert_eq!(stopped, [true, true, false]);
+        let second = recover(&first, "second", None);
+        let third = recover(&second, "third", Some(7));
+        let stopped = [&first, &second, &third]
+            .map(|it| Some(it.verify_succession(&third.succession)?.last_entry));
+        assert_eq!(stopped, [Some(None), Some(Some(7)), None]);
 
         let other_key = PrivateKey::generate().unwrap();
-        assert!(!first.is_succeeded_by(&first.sign_succession(&other_key).unwrap()));
-        assert!(!first.is_succeeded_by(&[String::new(), "?".into()]));
+        assert_eq!(
+            first.verify_succession(&first.sign_succession(&other_key, None).unwrap()),
+            None
+        );
+        assert_eq!(first.verify_succession(&[String::new(), "?".into()]), None);
     }
 }

@@ -118,7 +118,7 @@ impl Newest<Version> {
         let prev_revision = before.as_ref().map(|it| it.entry.mod_revision);
         let listed = self.rows.back().map(|(last, _)| last.change.revision);
         // The replaced value may be older than the archive. Only its author is unknown then.
-        if let Some(ArchivedVersion { entry, time_ms }) = before.filter(|_| prev_revision != listed)
+        if let Some(ArchivedVersion { entry, time_ms }) = before.filter(|_| prev_revision > listed)
         {
             let change = version(key.clone(), entry.mod_revision, Some(entry));
             let bytes = change.value.len();

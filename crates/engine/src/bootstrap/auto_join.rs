@@ -128,7 +128,7 @@ mod tests {
         membership.incarnations.insert(NodeId(3), 31);
         let leader = LeaderKnowledge {
             cluster: 7,
-            ancestors: &[Ancestor { cluster: 6, index: 10 }],
+            ancestors: &[Ancestor { cluster: 6, index: 10, replaced_ms: None }],
             membership: &membership,
             commit: 20,
             chain: Some(5),

@@ -44,6 +44,9 @@ pub struct ReportedData {
     pub cluster: u128,
     /// The clusters from which it was restored.
     pub ancestors: Vec<u128>,
+    /// The last restored entry of each ancestor. Release 0.5.0 does not report them.
+    #[serde(default)]
+    pub ancestor_entries: Vec<u64>,
     /// `None` if the node cannot start with these files.
     pub incarnation: Option<u64>,
     /// The term and index of its last entry. A running node may report an earlier one.

@@ -29,6 +29,7 @@ pub use drafts::{DraftFiles, DraftKind};
 pub use joined::Joined;
 pub use markers::Marker;
 pub use new_cluster::{Beginning, checkpoint};
+pub use replace::quarantined_logs;
 pub use startup::{ClusterSettings, DirState, MissingData, StartupAction, startup_action};
 
 /// The files of one node. Clones share the locks.

@@ -17,6 +17,16 @@ fn quarantine_of(directory: &Path, name: &str) -> PathBuf {
     directory.join("quarantine").join(name)
 }
 
+/// If `db` is in quarantine, where its log may be: below the node's log directory `log`, or below the
+/// default one.
+#[must_use]
+pub fn quarantined_logs(db: &Path, log: &Path) -> Option<[PathBuf; 2]> {
+    let directory = db.parent()?;
+    let name = directory.file_name()?.to_str()?;
+    let home = directory.parent().filter(|it| it.ends_with("quarantine"))?.parent()?;
+    Some([quarantine_of(&home.join("log"), name), quarantine_of(log, name)])
+}
+
 impl DataDir {
     /// Makes the next [`Self::finish`] move the data to quarantine. The node may still be running.
     pub fn vacate(&self, wall_ms: u64) -> Result<(), StoreError> {

@@ -167,6 +167,7 @@ impl Node {
         }
         let (leader_sender, leader) = sync::watch::channel(core.raft().leader());
         let (unavailable_sender, unavailable) = sync::watch::channel(None);
+        let is_superseded = Arc::default();
         let (status_sender, status) = sync::watch::channel(Arc::default());
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
@@ -206,6 +207,7 @@ impl Node {
                 term: Arc::default(),
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
+                is_superseded: Arc::clone(&is_superseded),
                 published: core.published(),
                 archive_log,
                 applied,
@@ -259,6 +261,7 @@ impl Node {
             term: Arc::clone(&handle.shared.term),
             is_initialized: Arc::clone(&handle.shared.is_initialized),
             unavailable: unavailable_sender,
+            is_superseded,
             applied: applied_sender,
             accounts,
             settings,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use credentials::auth::RestoredAccess;
 use store::disk::beside;
 use store::disk::marker::{read_marker, write_marker};
 use store::{Disk, StoreError};
@@ -23,6 +24,21 @@ pub struct RestoreNote {
     pub revision: u64,
     /// The time of the restored state, in Unix milliseconds. A backup file has none.
     pub point_ms: Option<u64>,
+    #[serde(default)]
+    pub details: RestoreDetails,
+}
+
+/// What releases before 0.6.0 do not record.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct RestoreDetails {
+    /// The source's last archived entry, if the data came from its archive.
+    pub archived: Option<u64>,
+    pub access: RestoredAccess,
+    /// Only a recovery reports `access` as an incident.
+    pub is_recovery: bool,
+    /// The value of `cluster.recover` that was carried out.
+    pub recover_setting: Option<String>,
 }
 
 impl RestoreNote {

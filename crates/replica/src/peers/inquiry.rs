@@ -11,7 +11,7 @@ use super::Dialer;
 use super::dialer::{builder, describe};
 use api::answers::StatusBody;
 use credentials::Credentials;
-use credentials::pki::Roster;
+use credentials::pki::{Roster, Succession};
 
 /// The address may lead to any server.
 const BODY_MAX: usize = 64 << 10;
@@ -47,12 +47,13 @@ pub async fn status_as_stranger(
     fetch_as_stranger(&format!("{url}/v1/status"), roster, timeout).await
 }
 
-/// Whether the node at `url` proves that its cluster has replaced that of `roster`.
-pub async fn is_successor(url: &str, roster: &Roster, timeout: Duration) -> bool {
+/// `None` unless the node at `url` proves that its cluster has replaced that of `roster`.
+pub async fn succession(url: &str, roster: &Roster, timeout: Duration) -> Option<Succession> {
     // The successor rejects an old member's certificate once it has expired, or after a rotation.
     let url = format!("{url}/v1/cluster/succession");
     let proofs = fetch_as_stranger::<Vec<String>>(&url, roster, timeout).await;
-    matches!(proofs, Inquired::Responded(proofs) if roster.is_succeeded_by(&proofs))
+    let Inquired::Responded(proofs) = proofs else { return None };
+    roster.verify_succession(&proofs)
 }
 
 async fn fetch_as_stranger<T: DeserializeOwned>(

@@ -228,7 +228,7 @@ async fn peer_credentials(
 #[utoipa::path(
     get, path = "/v1/cluster/succession", operation_id = "getSuccession", tag = "raft (internal)",
     responses(
-        (status = 200, body = Vec<String>, description = "one signature by the CA of each replaced cluster, in base64"),
+        (status = 200, body = Vec<String>, description = "one signature by the CA of each replaced cluster, in base64. An item `SIGNATURE@N` adds that cluster's last recovered entry"),
     ),
 )]
 async fn succession(

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::checks::{self, Facts, FailedFetch, ListedNode, Report, StoredFacts, Token};
+use super::checks::{
+    self, Facts, FailedFetch, ListedNode, RecoveryFacts, Report, StoredFacts, Token,
+};
 use super::observe::{millis, observations};
 use crate::accounts::{self, AuthActivity};
 use crate::peer_requests::{
@@ -15,11 +17,12 @@ use crate::peer_requests::{
 use crate::{ApiError, RequestContext, cluster, member_names};
 use api::answers::{ClusterBody, Role};
 use api::health::Health;
-use credentials::auth::{Expiring, LastUses, Permission, Verb};
+use credentials::auth::{Expiring, LastUses, Permission, RestoredAccess, Verb};
 use replica::node::bootstrap::recovery_hint;
 use replica::node::{NodeId, wall_ms};
 use settings::cluster::{decode, is_usable};
-use state::Table;
+use state::events::{RECOVER_SETTING, RESTORED_ACCESS};
+use state::{Table, View};
 use telemetry::metrics;
 
 /// How long a member has to respond.
@@ -34,6 +37,7 @@ pub async fn report(context: &RequestContext) -> Health {
     let facts = facts(context).await;
     if let Ok(stored) = &facts.stored {
         let expiring = stored.tokens.iter().filter(|it| it.needs_alert(facts.now_ms)).count();
+        let expiring = expiring + checks::due_sas_tokens(&facts).len();
         metrics::install().expiring_tokens.set(metrics::lossy(expiring as u64));
     }
     let health = checks::judge(&facts);
@@ -195,8 +199,26 @@ fn stored_facts(context: &RequestContext, activity: AuthActivity) -> Result<Stor
         history_age: storage.history_age,
         quotas: view.quotas()?,
         open_incidents: view.open_incidents(wall_ms())?,
+        recovery: recovery_facts(context, &view, may_name)?,
         tokens: access.expiring_tokens(&activity.last_uses).map(token).collect(),
         failed_fetches: failed_fetches.collect(),
         is_locked_out_soon,
+    })
+}
+
+fn recovery_facts(
+    context: &RequestContext,
+    view: &View,
+    may_name: bool,
+) -> Result<RecoveryFacts, ApiError> {
+    let carried_out = view.catalog_row(Table::Events, RECOVER_SETTING)?.unwrap_or_default();
+    Ok(RecoveryFacts {
+        access: RestoredAccess::decode(view.catalog_row(Table::Events, RESTORED_ACCESS)?),
+        may_name,
+        // The checks of the backups report an unreadable record.
+        record: archive::Record::of(view).unwrap_or_default(),
+        ancestors: view.ancestors()?,
+        requested: context.config.cluster.recovery(),
+        carried_out: String::from_utf8_lossy(carried_out).into_owned(),
     })
 }

@@ -68,7 +68,11 @@ pub(super) const REJECTED: &[(&str, &str, &str)] = &[
         "",
         "list the members in `--initial-cluster`",
     ),
-    ("--force-new-cluster", "false", "use `mmapd backup` and `mmapd restore`"),
+    (
+        "--force-new-cluster",
+        "false",
+        "save the settings with `--print-config`, and run `mmapd recover --config FILE`",
+    ),
     ("--proxy", "off", "connect clients to the members"),
 ];
 

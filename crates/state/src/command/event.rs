@@ -1,6 +1,8 @@
 //! A cluster event, as log entries carry it. `events.rs` stores it.
 
 use super::CALLER_MAX;
+use crate::rules;
+use raft::types::Rules;
 
 /// The longest description of an event, in bytes.
 pub(crate) const DETAIL_MAX: usize = 1024;
@@ -16,10 +18,12 @@ pub enum EventKind {
     CaRotation = 4,
     Upgraded = 5,
     Acknowledged = 6,
+    SecondCluster = 7,
+    AccessRestored = 8,
 }
 
 impl EventKind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Restored,
         Self::RestorePointsLost,
         Self::MembersChanged,
@@ -27,9 +31,27 @@ impl EventKind {
         Self::CaRotation,
         Self::Upgraded,
         Self::Acknowledged,
+        Self::SecondCluster,
+        Self::AccessRestored,
     ];
     /// The kinds that an operator should acknowledge.
-    pub const INCIDENTS: [Self; 2] = [Self::Restored, Self::RestorePointsLost];
+    pub const INCIDENTS: [Self; 4] =
+        [Self::Restored, Self::RestorePointsLost, Self::SecondCluster, Self::AccessRestored];
+
+    /// Whether such an incident stays open until it is acknowledged, however old it is.
+    pub(crate) fn needs_acknowledgement(self) -> bool {
+        matches!(self, Self::SecondCluster | Self::AccessRestored)
+    }
+
+    /// The oldest rules that have this kind.
+    #[must_use]
+    pub fn rules(self) -> Rules {
+        if self as u8 > Self::Acknowledged as u8 {
+            rules::RECOVERY_INCIDENTS
+        } else {
+            rules::EVENTS
+        }
+    }
 
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -41,6 +63,8 @@ impl EventKind {
             Self::CaRotation => "ca-rotation",
             Self::Upgraded => "upgraded",
             Self::Acknowledged => "acknowledged",
+            Self::SecondCluster => "second-cluster",
+            Self::AccessRestored => "access-restored",
         }
     }
 }

@@ -102,8 +102,8 @@ impl Request {
     /// The oldest rules that support all fields beside the command.
     #[must_use]
     pub fn metadata_rules(&self) -> Rules {
-        if self.event.is_some() {
-            rules::EVENTS
+        if let Some(event) = &self.event {
+            event.kind.rules()
         } else if self.caller.is_some() {
             rules::CALLER_NAMES
         } else if self.allowance.is_some() {
@@ -121,9 +121,7 @@ impl Request {
 
     /// Removes the fields that a cluster with these rules cannot decode.
     pub fn restrict_to(&mut self, active: Rules) {
-        if active < rules::EVENTS {
-            self.event = None;
-        }
+        self.event.take_if(|event| active < event.kind.rules());
         if active < rules::CALLER_NAMES {
             self.caller = None;
         }

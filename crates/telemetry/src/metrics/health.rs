@@ -3,14 +3,15 @@
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 use super::Declare;
-use api::findings::{RESTORE_POINTS_LOST, RESTORED};
+use api::findings::{ACCESS_RESTORED, RESTORE_POINTS_LOST, RESTORED, SECOND_CLUSTER};
 use api::health::{Health, Verdict};
 
 const FINDING: (&str, &str) =
     ("mmapd_health_finding", "1 for each current finding of mmapctl health");
 
 /// The findings that have an alert, and so need a series that always exists.
-const INCIDENTS: [&str; 2] = [RESTORED.name, RESTORE_POINTS_LOST.name];
+const INCIDENTS: [&str; 4] =
+    [RESTORED.name, RESTORE_POINTS_LOST.name, SECOND_CLUSTER.name, ACCESS_RESTORED.name];
 
 /// Renders the result of the checks, or `unknown` if there is no recent one. These metrics bypass
 /// the process's registry, which would keep the series of past findings.

@@ -10,6 +10,7 @@ use super::super::systemd::{Child, Service};
 use crate::exit::Fatal;
 use crate::server::managed::conflict;
 use crate::server::managed::files::io_failure;
+use archive::Target;
 use archive::recovery::ArchiveUrl;
 use settings::environment;
 
@@ -17,22 +18,36 @@ use settings::environment;
 pub(in crate::cli) struct RecoverArgs {
     /// Confirm that most machines are lost for good. Without it, the command only prints its plan
     #[arg(long)]
-    pub(super) majority_is_lost: bool,
+    majority_is_lost: bool,
+    /// Recover a copy into an empty directory while the cluster runs. The copy gets a new CA, contacts
+    /// no member and has no backups
+    #[arg(long, requires = "from")]
+    pub(super) rehearse: bool,
     /// A stopped survivor's directory, or an empty one [default: data]
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
     /// The config file of a hand-configured node; with --dir, a file with further settings
     #[arg(long, value_name = "FILE")]
     pub(super) config: Vec<PathBuf>,
-    /// The archive of continuous backups, a bucket's URL or a directory [default: the
-    /// survivor's backup.url]
+    /// The archive of continuous backups, a bucket's URL or a directory. Backups continue
+    /// there [default: the survivor's backup.url]
     #[arg(long, value_name = "URL")]
     from: Option<String>,
+    /// Recover the state at this time, such as 14:05, "2026-12-26 14:05" (local), "5 minutes ago"
+    /// or Unix seconds, instead of the latest
+    #[arg(long, value_name = "TIME", value_parser = ctl::parse_at)]
+    at: Option<u64>,
+    /// Recover the state at this revision
+    #[arg(long, value_name = "N", conflicts_with = "at")]
+    revision: Option<u64>,
+    /// Proceed although the archive is growing, because it is a replica that is still being copied
+    #[arg(long)]
+    pub(super) archive_is_catching_up: bool,
     /// The private age key file of an encrypted archive
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Option<PathBuf>,
     /// Use only the survivor, and give up any newer writes in the archive
-    #[arg(long, conflicts_with_all = ["from", "identity"])]
+    #[arg(long, conflicts_with_all = ["from", "identity", "at", "revision", "rehearse"])]
     without_archive: bool,
     /// A saved copy of a voter's tls directory, if the CA's key has not survived here
     #[arg(long, value_name = "DIR")]
@@ -60,6 +75,15 @@ pub(in crate::cli) struct RecoverArgs {
 }
 
 impl RecoverArgs {
+    /// Otherwise the command only prints its plan.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.majority_is_lost || self.rehearse
+    }
+
+    pub(super) fn target(&self) -> Target {
+        Target::new(self.revision, self.at)
+    }
+
     pub(super) fn archive_url(&self) -> ArchiveUrl<'_> {
         match &self.from {
             Some(url) => ArchiveUrl::Given(url),
@@ -100,7 +124,7 @@ impl RecoverArgs {
             let input = ca_keys.map_or_else(Stdio::null, Stdio::from);
             child.stdin(input).run(&command, Stdio::inherit()).map(drop)
         };
-        if self.majority_is_lost { service.install(run) } else { service.preview(run) }
+        if self.is_confirmed() { service.install(run) } else { service.preview(run) }
     }
 
     fn child_command(&self) -> Result<Vec<String>, Fatal> {
@@ -115,12 +139,16 @@ impl RecoverArgs {
         let values = [
             ("--from", from),
             ("--identity", self.identity.as_deref().map(absolute).transpose()?),
+            ("--at", self.at.map(api::moment::utc)),
+            ("--revision", self.revision.map(|it| it.to_string())),
             ("--advertise", self.advertise.clone()),
             ("--listen", self.listen.map(|it| it.to_string())),
         ];
         let switches = [
             ("--majority-is-lost", self.majority_is_lost),
             ("--without-archive", self.without_archive),
+            ("--rehearse", self.rehearse),
+            ("--archive-is-catching-up", self.archive_is_catching_up),
             ("--new-ca", self.new_ca),
             ("--ca-from-parent", self.ca_dir.is_some()),
         ];

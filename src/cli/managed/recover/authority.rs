@@ -56,7 +56,11 @@ pub(super) fn inherit(
              a current copy of a voter's tls directory, or --new-ca",
         ));
     }
-    Ok(Inherited { roster, ca_key: ca_key.map(|it| it.pem()).unwrap_or_default() })
+    Ok(Inherited {
+        roster,
+        ca_key: ca_key.map(|it| it.pem()).unwrap_or_default(),
+        last_entry: None,
+    })
 }
 
 /// Copies the files that the recovery overwrites to the quarantine.
@@ -79,7 +83,7 @@ pub(super) async fn enroll_successor(
     setup: &Setup<'_>,
     handle: &Handle,
     url: &str,
-    Inherited { roster: old, ca_key }: &Inherited,
+    Inherited { roster: old, ca_key, last_entry }: &Inherited,
 ) -> Result<Enrolled, Fatal> {
     let (ca, ca_key) = match PrivateKey::parse_all(ca_key).pop() {
         Some(key) => (old.ca.clone(), key),
@@ -93,7 +97,7 @@ pub(super) async fn enroll_successor(
     roster.last_id = roster.last_id.max(old.last_id);
     roster.extra_hosts = read_extra_hosts(handle, TIMEOUT).await?;
     if new_pin.is_none() {
-        roster.succession = old.sign_succession(&ca_key)?;
+        roster.succession = old.sign_succession(&ca_key, *last_entry)?;
     }
     let creator = Some(Creator::Member(key.public()));
     let join_tokens = enroll(handle, &setup.tls, roster, &key, &ca_key, creator).await?;

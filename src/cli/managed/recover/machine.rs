@@ -54,7 +54,7 @@ pub(super) fn setup_args(args: &RecoverArgs) -> Result<Option<SetupArgs>, Fatal>
         listen: args.listen,
         dir: dir.to_str().ok_or_else(|| conflict("the directory's path is not UTF-8"))?.into(),
         config: args.config.clone(),
-        no_start: args.no_start || !args.majority_is_lost,
+        no_start: args.no_start || !args.is_confirmed(),
         systemd: false,
     }))
 }
@@ -71,12 +71,12 @@ impl<'a> Machine<'a> {
 
     fn managed(args: &'a SetupArgs) -> Result<Self, Fatal> {
         let setup = Setup::open(args)?;
-        if setup.existing.is_none() {
+        let Some(existing) = &setup.existing else {
             let mut config = setup.preflight()?;
             let stored = stored_id(&config.storage.db, &config.storage.log)?;
             config.node.id = stored.unwrap_or(config.node.id);
             return Ok(Self { config, setup: Some(setup), credentials: None });
-        }
+        };
         if !setup.is_own_file(&setup.tls.key) {
             return Err(conflict(format!(
                 "{} names the files of another directory, such as {}; correct its paths",
@@ -85,7 +85,7 @@ impl<'a> Machine<'a> {
             )));
         }
         if let Some(roster) = files::read_roster(&setup.tls)? {
-            successor::refuse_known(&setup.tls, &roster)?;
+            successor::refuse_known(existing, &roster)?;
         }
         let files = [&args.config[..], &[setup.config_path()]].concat();
         let sources = Sources { files, env: environment(), flags: Vec::new() };
@@ -146,7 +146,7 @@ impl<'a> Machine<'a> {
             Flag::key(name, "cluster.join", ""),
             Flag { name, kind: FlagKind::Peers(Vec::new()) },
         ]);
-        (args.majority_is_lost && !args.no_start).then_some(sources)
+        (args.is_confirmed() && !args.no_start).then_some(sources)
     }
 }
 

@@ -12,7 +12,7 @@ use credentials::Credentials;
 use credentials::pki::Roster;
 use raft::types::{Index, LogId, NodeId, Term};
 use replica::node::bootstrap::{Objection, OldMember, RecoveredData};
-use replica::peers::inquiry::{Inquired, is_successor, status_as_peer, status_as_stranger};
+use replica::peers::inquiry::{Inquired, status_as_peer, status_as_stranger, succession};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -59,9 +59,9 @@ impl OldCluster<'_> {
         let as_peer = async { Some(status_as_peer(url, credentials?, TIMEOUT).await) };
         // This also finds a member that rejects an expired or rotated certificate in the handshake.
         let as_stranger = async { Some(status_as_stranger(url, self.roster?, TIMEOUT).await) };
-        let has_proof = async { Some(is_successor(url, self.roster?, TIMEOUT).await) };
-        let status = match tokio::join!(as_peer, as_stranger, has_proof) {
-            (_, _, Some(true)) => return OldMember::Successor,
+        let proof = async { succession(url, self.roster?, TIMEOUT).await };
+        let status = match tokio::join!(as_peer, as_stranger, proof) {
+            (_, _, Some(_)) => return OldMember::Successor,
             (None | Some(Inquired::Silent(_)), Some(status), _) | (Some(status), _, _) => status,
             (None, None, _) => Inquired::Silent("this machine has no credentials".into()),
         };
@@ -93,7 +93,7 @@ fn explain(objection: Objection) -> &'static str {
         }
         Objection::UnknownState => {
             "is running, but does not tell this machine its state; if its cluster has no \
-             quorum, stop it, and recover there if it has data"
+             quorum, stop it, and recover there if it has data. To test a recovery, pass --rehearse"
         }
     }
 }

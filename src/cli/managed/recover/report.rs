@@ -8,9 +8,12 @@ use crate::cli::output::print;
 use crate::exit::{Exit, Fatal};
 use api::moment;
 use archive::recovery::{FoundArchive, Plan, PlanError, RecoverySource};
+use archive::{Point, Target};
+use credentials::auth::RestoredAccess;
 use credentials::pki::Roster;
 use files::shell_word;
 use replica::node::offline::Survey;
+use replica::node::offline::restore::Draft;
 
 /// Prints a line of the plan. URLs and errors in `text` come from other machines.
 pub(super) fn row(label: &str, text: &str) -> Result<(), Fatal> {
@@ -18,15 +21,50 @@ pub(super) fn row(label: &str, text: &str) -> Result<(), Fatal> {
 }
 
 pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
-    row("survivor", &plan.survivor.map_or_else(|| "none".into(), survivor))?;
+    row("survivor", &plan.inputs.survivor.map_or_else(|| "none".into(), survivor))?;
     let no_archive = || "none; if the cluster had continuous backups, pass --from URL".into();
     row("archive", &plan.archive.as_ref().map_or_else(no_archive, archive))?;
-    let source = match plan.source {
-        RecoverySource::Survivor => "the survivor",
-        RecoverySource::Archive => "the archive",
+    let last = plan.latest.index;
+    let restorable = plan.archive.as_ref().and_then(|it| it.latest).map(|it| it.index);
+    let source = match (plan.inputs.target, plan.source) {
+        (Target::Revision(index), _) => return row("source", &format!("revision {index}")),
+        (Target::Time(at), _) => {
+            return row("source", &format!("the state at {}", moment::local(at)));
+        }
+        (Target::Latest, RecoverySource::Survivor) => "the survivor",
+        (Target::Latest, RecoverySource::Archive) if restorable == Some(last) => "the archive",
+        (Target::Latest, RecoverySource::Archive) => "the survivor and the archive's later log",
     };
-    let last = plan.latest().index;
     row("source", &format!("{source}; any writes after entry {last} are lost"))
+}
+
+/// The rest of the plan, which needs the restored data.
+pub(super) fn restored(plan: &Plan<'_>, point: Point, draft: &Draft) -> Result<(), Fatal> {
+    if plan.inputs.target != Target::Latest {
+        row(
+            "point",
+            &format!("{point} of cluster {:032x}; all later writes are lost", draft.source),
+        )?;
+    }
+    access(&draft.details.access)
+}
+
+pub(super) fn access(access: &RestoredAccess) -> Result<(), Fatal> {
+    access.lines().try_for_each(|line| row("access", &line))
+}
+
+pub(super) fn rehearsal(is_managed: bool, has_key: bool) -> Result<(), Fatal> {
+    row("rehearsal", "no member is contacted, and the copy has no backups")?;
+    match (is_managed, has_key) {
+        (true, true) => row("CA", "new; --ca-dir is only checked"),
+        (true, false) => {
+            row("CA", "new; pass --ca-dir to check your saved copy of a voter's tls directory")
+        }
+        (false, _) => row(
+            "warning",
+            "the copy uses the certificates and the address of --config, so keep clients away from it",
+        ),
+    }
 }
 
 fn survivor(survey: &Survey) -> String {
@@ -52,9 +90,16 @@ fn survivor(survey: &Survey) -> String {
 }
 
 fn archive(found: &FoundArchive<'_>) -> String {
-    let time = moment::local(found.latest.time_ms);
-    let mut text = format!("{} ends at entry {} ({time})", found.url(), found.latest.index);
-    if found.last_entry() > found.latest.index {
+    let Some(latest) = found.latest else {
+        return format!(
+            "{} has log up to entry {}, but no complete backup",
+            found.url(),
+            found.last_entry()
+        );
+    };
+    let time = moment::local(latest.time_ms);
+    let mut text = format!("{} ends at entry {} ({time})", found.url(), latest.index);
+    if found.last_entry() > latest.index {
         text += &format!("; it continues to entry {}, but has a gap", found.last_entry());
     }
     text
@@ -84,12 +129,16 @@ pub(super) fn explain(error: PlanError, has_survivor: bool) -> Fatal {
         }
         PlanError::Archive(_) => "--from takes the backups' URL, which may end with a cluster's ID",
         PlanError::Successor { .. } => {
-            "join that cluster, or recover it in an empty directory. If it was only a test, move \
-             its archive elsewhere"
+            "join that cluster, or recover it in an empty directory with that URL as --from; \
+             --revision and --at also reach this cluster's points. If it was only a test, move its \
+             archive elsewhere"
         }
-        PlanError::Fork(_) => {
-            "choose a survivor's history with --without-archive, or a point in the archive with \
-             `mmapd restore`"
+        PlanError::Fork(_) if has_survivor => {
+            "choose the survivor's history with --without-archive, or a point in the archive with \
+             --revision"
+        }
+        PlanError::Fork(first) => {
+            &format!("to stop before they differ, use --revision {}", first - 1)
         }
     };
     let message = format!("{error}; {remedy}");
@@ -104,21 +153,36 @@ pub(super) struct Recovered {
     pub(super) keys: u64,
     /// Empty if the cluster has no continuous backups.
     pub(super) backup_url: String,
+    /// The predecessor's URL, if backups have moved.
+    pub(super) previous_url: Option<String>,
     pub(super) enrolled: Option<Enrolled>,
 }
 
 impl Recovered {
-    pub(super) fn print(&self, machine: &Machine<'_>, old: Option<&Roster>) -> Result<(), Fatal> {
-        let Self { cluster, keys, backup_url, enrolled } = self;
+    pub(super) fn print(
+        &self,
+        machine: &Machine<'_>,
+        old: Option<&Roster>,
+        is_rehearsal: bool,
+    ) -> Result<(), Fatal> {
+        let Self { cluster, keys, backup_url, previous_url, enrolled } = self;
         let url = &machine.config.node.advertise;
         let mut text = format!(
             "Recovered {} as cluster {cluster}. Tokens and passwords stay valid.\n",
             api::show_keys(*keys)
         );
         text += &match backup_url.as_str() {
+            _ if is_rehearsal => {
+                "This is a rehearsal's copy without backups. Delete it when you are done.\n".into()
+            }
             "" => "Continuous backups are off; run `mmapctl backups enable URL`.\n".into(),
             url => format!("Continuous backups resume at {}.\n", shell_word(url)),
         };
+        if let Some(previous) = previous_url.as_ref().map(shell_word) {
+            text += &format!(
+                "Before, they went to {previous}. Confirm or change that with `mmapctl backups enable URL`.\n"
+            );
+        }
         let Some((setup, enrolled)) = machine.setup.as_ref().zip(enrolled.as_ref()) else {
             return print(&format!(
                 "{text}In this node's config file, remove cluster.peers and cluster.join, and set:\n  \

@@ -32,7 +32,7 @@ impl World {
     }
 
     /// The acknowledged keys that one of these has.
-    fn keys_in(&self, sources: &[Replayed]) -> Vec<String> {
+    pub(super) fn keys_in(&self, sources: &[Replayed]) -> Vec<String> {
         let written = self.writes.iter().filter(|it| self.lab.is_written(it.waiter));
         let keys = written.map(|it| it.key.clone());
         keys.filter(|key| sources.iter().any(|it| it.has(key))).collect()
@@ -61,7 +61,7 @@ impl World {
     pub(super) fn check_cluster(&mut self, id: u64) {
         let cluster = self.lab.clusters[&id];
         let current = *self.cluster.get_or_insert(cluster);
-        if cluster == current || Some(cluster) == self.stricken {
+        if cluster == current || Some(cluster) == self.stricken || self.plan == Plan::Splits {
             return;
         }
         assert_eq!(Some(current), self.stricken, "node {id} has started a second cluster");
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    fn first_upload(&mut self) {
+    pub(super) fn first_upload(&mut self) {
         while !self.archives.contains_key(&self.cluster.unwrap()) {
             self.tick();
             self.upload();

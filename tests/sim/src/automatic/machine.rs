@@ -113,7 +113,8 @@ impl World {
             | Plan::Scaling
             | Plan::Reckless(_)
             | Plan::Outgrown(..)
-            | Plan::Disaster(..) => self.desired,
+            | Plan::Disaster(..)
+            | Plan::Splits => self.desired,
         };
         let joins = self.plan == Plan::Joining && id == JOINER;
         ClusterSettings {

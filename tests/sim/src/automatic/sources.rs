@@ -6,14 +6,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archiver::layout::Predecessor;
 use archiver::lineage::{self, Choice, Summary};
 use engine::OpenOptions;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::recovery_source::{self, ArchiveEnd, RecoverySource, SurvivorEnd};
 use raft::types::{Index, LogId, Membership, NodeId, Term};
-use state::backup::{Ancestor, record_ancestors, restart_archive};
+use state::backup::{Ancestor, InheritedBackups, record_ancestors, restart_archive};
 use state::{Limits, View};
 use store::inspect::{DbInspector, Findings, LogReport, inspect_log};
 use store::{Db, DbOptions, Identity, LogOptions, Receiver, StoreError};
@@ -54,15 +53,14 @@ impl Replayed {
         dir: &DataDir,
         options: OpenOptions,
         archived: u64,
+        replaced_ms: Option<u64>,
     ) -> Result<u64, StoreError> {
         let OpenOptions { fresh: identity, db, log, .. } = options;
         let last = self.end.last;
-        let mut ancestors = self.view().ancestors()?;
-        ancestors.insert(
-            0,
-            Ancestor { cluster: self.db.identity().cluster, index: archived.max(last.index.0) },
-        );
-        restart_archive(&mut self.db, &[])?;
+        let index = archived.max(last.index.0);
+        let source = Ancestor { cluster: self.db.identity().cluster, index, replaced_ms };
+        let ancestors = source.with_older(self.view().ancestors()?);
+        restart_archive(&mut self.db, &InheritedBackups::default())?;
         record_ancestors(&mut self.db, &ancestors)?;
         checkpoint(&mut self.db)?;
         let files = dir.begin_draft(DraftKind::Restore)?;
@@ -119,28 +117,34 @@ impl World {
         self.replay(&archived.disk, "", archived.summary.last).unwrap()
     }
 
-    /// Archives what the leader has applied.
+    /// Archives what a leader has applied.
     pub(super) fn upload(&mut self) {
-        let Some(id) = self.leader() else { return };
-        let node = &self.lab.nodes[&id];
-        let cluster = self.lab.clusters[&id];
-        let last = node.core.applied().0;
-        if self.archives.get(&cluster).is_some_and(|it| it.summary.last >= last) {
-            return;
+        if let Some(id) = self.leader() {
+            self.upload_from(id);
         }
-        let ancestors = View::new(node.core.published().snapshot()).ancestors().unwrap();
-        let predecessor = |it: &Ancestor| Predecessor {
-            cluster: format!("{:032x}", it.cluster),
-            index: it.index,
-        };
-        let summary = Summary {
-            cluster: format!("{cluster:032x}"),
+    }
+
+    pub(super) fn upload_from(&mut self, id: u64) {
+        let cluster = self.lab.clusters[&id];
+        let summary = self.summary(id);
+        if self.archives.get(&cluster).is_none_or(|it| it.summary.last < summary.last) {
+            let disk = self.lab.nodes[&id].disk.image(Survival::All);
+            self.archives.insert(cluster, Archived { disk, summary });
+        }
+    }
+
+    /// The archive of everything that this node has applied. Ticks stand for milliseconds.
+    pub(super) fn summary(&self, id: u64) -> Summary {
+        let view = View::new(self.lab.nodes[&id].core.published().snapshot());
+        let newest = self.writes.iter().rfind(|it| view.get(it.key.as_bytes()).unwrap().is_some());
+        Summary {
+            cluster: format!("{:032x}", self.lab.clusters[&id]),
             name: Some(String::new()),
-            last,
+            last: self.lab.nodes[&id].core.applied().0,
+            written_ms: newest.map_or(0, |it| it.sent_at),
             has_backup: true,
-            predecessors: ancestors.iter().map(predecessor).collect(),
-        };
-        self.archives.insert(cluster, Archived { disk: node.disk.image(Survival::All), summary });
+            predecessors: view.ancestors().unwrap().into_iter().map(Into::into).collect(),
+        }
     }
 
     fn new_cluster_options(&mut self, id: u64) -> OpenOptions {
@@ -170,7 +174,7 @@ impl World {
         let member = self.machines[&id].settings.new_member(options.fresh.incarnation);
         self.change_dir(id, |dir| {
             dir.delete_restored()?;
-            let first = source.write_draft(dir, options, 0)?;
+            let first = source.write_draft(dir, options, 0, None)?;
             let source = Source {
                 backup: point.clone(),
                 revision: chosen.last,
@@ -199,6 +203,7 @@ impl World {
         self.count(name);
         let options = self.new_cluster_options(id);
         self.note_recovery(options.fresh.cluster);
-        self.change_dir(id, |dir| source.write_draft(dir, options, last.0).map(drop))
+        let replaced_ms = Some(self.now);
+        self.change_dir(id, |dir| source.write_draft(dir, options, last.0, replaced_ms).map(drop))
     }
 }

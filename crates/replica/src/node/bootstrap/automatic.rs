@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::split::OtherClusters;
 use super::{CLAIM_TIMEOUT, LONG_PAUSE, PAUSE, Startup, StartupError, client, poll, recovery};
 use crate::node::clock::wall_ms;
 use crate::node::handle::Handle;
@@ -24,6 +25,8 @@ use store::StoreError;
 const ADMISSION_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between two looks at the archive while the nodes have restored different data.
 const RECHECK_PAUSE: Duration = Duration::from_secs(5);
+/// A follower hears only from its leader, so it also looks for a successor without an alarm.
+const SPLIT_PAUSE: Duration = Duration::from_secs(10);
 /// A restore that keeps failing may download the whole archive each time.
 pub(super) const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -213,7 +216,22 @@ pub async fn until_replaced(
     };
     let mut denial = None;
     let mut reported = None;
+    let mut others = OtherClusters::default();
+    let mut check_at = Instant::now();
     loop {
+        let is_suspect =
+            handle.status().alarms.contains(&Alarm::OtherCluster) || !others.is_empty();
+        let mut obstacle = denial.as_ref().map(Denial::to_string);
+        if is_suspect || Instant::now() >= check_at {
+            obstacle = others.check(&client, handle, config).await.or(obstacle);
+            check_at = Instant::now() + SPLIT_PAUSE;
+        }
+        if let Some(why) = obstacle.as_ref().filter(|_| obstacle != reported) {
+            telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");
+        }
+        reported.clone_from(&obstacle);
+        report(obstacle);
+
         sleep(LONG_PAUSE).await;
         let status = handle.status();
         if status.leader.is_some() && !status.alarms.contains(&Alarm::NotAMember) {
@@ -228,14 +246,5 @@ pub async fn until_replaced(
                 Err(_) => {}
             }
         }
-        let mut obstacle = denial.map(|it| it.to_string());
-        if status.alarms.contains(&Alarm::OtherCluster) && denial != Some(Denial::HasLostEntries) {
-            obstacle = recovery::find_split(&client, handle, config).await.or(obstacle);
-        }
-        if let Some(why) = obstacle.as_ref().filter(|_| obstacle != reported) {
-            telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");
-        }
-        reported.clone_from(&obstacle);
-        report(obstacle);
     }
 }

@@ -6,6 +6,7 @@
 
 mod automatic;
 mod recovery;
+mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};

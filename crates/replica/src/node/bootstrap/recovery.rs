@@ -62,42 +62,21 @@ pub(super) fn hint(cluster: u128, term: u64, config: &Config) -> String {
     )
 }
 
-/// Why this node should get no clients, if a listed node runs its cluster's successor or predecessor.
-pub(super) async fn find_split(
-    client: &BootstrapClient,
-    handle: &Handle,
-    config: &Config,
-) -> Option<String> {
-    let own = running_data(handle).ok()?;
-    let has_leader = handle.status().leader.is_some();
-    poll(client, config).await.into_iter().find_map(|(id, report)| {
-        let other = report?.data?;
-        let relation = if other.ancestors.contains(&own.cluster) {
-            "has replaced this node's cluster"
-        } else if own.ancestors.contains(&other.cluster) && !has_leader {
-            "this node's cluster has replaced"
-        } else {
-            return None;
-        };
-        Some(format!(
-            "node {id} belongs to a cluster that {relation}. Each may have writes that the other \
-             lacks: back up both, then stop the nodes of one and move their data aside"
-        ))
-    })
-}
-
 /// The report of a running node.
 pub fn recovery_report(handle: &Handle, config: &Config) -> Result<RecoveryReport, StoreError> {
     let value = config.cluster.recover.clone();
     Ok(RecoveryReport { id: config.node.id, value, data: Some(running_data(handle)?) })
 }
 
-fn running_data(handle: &Handle) -> Result<ReportedData, StoreError> {
+pub(super) fn running_data(handle: &Handle) -> Result<ReportedData, StoreError> {
     let us = handle.shared.us;
     let view = handle.stale_view();
     let applied = LogId { term: Term(view.applied_term()), index: view.applied() };
+    let (ancestors, ancestor_entries) =
+        view.ancestors()?.iter().map(|it| (it.cluster, it.index)).unzip();
     Ok(ReportedData {
-        ancestors: view.ancestors()?.iter().map(|it| it.cluster).collect(),
+        ancestors,
+        ancestor_entries,
         incarnation: Some(us.incarnation),
         ..ReportedData::new(us.cluster, applied, applied, &view.membership().unwrap_or_default())
     })
@@ -111,7 +90,10 @@ pub(super) fn unusable_data(dir: &DataDir) -> Result<Option<ReportedData>, Store
     Ok(cluster.map(|cluster| ReportedData { cluster, committed_term, ..ReportedData::default() }))
 }
 
-async fn poll(client: &BootstrapClient, config: &Config) -> BTreeMap<u64, Option<RecoveryReport>> {
+pub(super) async fn poll(
+    client: &BootstrapClient,
+    config: &Config,
+) -> BTreeMap<u64, Option<RecoveryReport>> {
     let mut polls = JoinSet::new();
     for (id, url) in config.members().into_iter().filter(|(id, _)| *id != config.node.id) {
         let client = client.clone();

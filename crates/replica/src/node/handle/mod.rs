@@ -78,6 +78,7 @@ pub(super) struct Shared {
     /// See [`Handle::is_initialized`].
     pub(super) is_initialized: Arc<AtomicBool>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
+    pub(super) is_superseded: Arc<AtomicBool>,
     pub(super) published: Published,
     pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.
@@ -197,6 +198,13 @@ impl Handle {
     #[must_use]
     pub fn disk_space(&self, directory: &Path) -> Option<(u64, u64)> {
         self.shared.disk.free_bytes(directory).zip(self.shared.disk.total_bytes(directory))
+    }
+
+    /// See [`Unavailable::Superseded`].
+    #[inline]
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        self.shared.is_superseded.load(Ordering::Relaxed)
     }
 
     /// Why this node serves no clients now.

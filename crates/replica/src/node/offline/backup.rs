@@ -21,7 +21,7 @@ impl Survey {
                 why: "the database exists, but the log does not".into(),
             });
         }
-        let mut db = self.copy(Arc::new(LinuxDisk::new(None)), draft)?;
+        let mut db = self.copy(Arc::new(LinuxDisk::new(None)), draft, self.last.index)?;
         let empty = || super::absent(&self.options.path, "nothing was ever written to it");
         Ok(Backup::new(self.identity.cluster, db.pin().ok_or_else(empty)?, &self.view))
     }

@@ -16,6 +16,7 @@ mod survey;
 mod tests;
 
 pub use dump::{Line, Wanted};
+pub use engine::data_dir::quarantined_logs;
 pub use stored_id::{refuse_duplicate, stored_id, stored_identity};
 pub use survey::Survey;
 
@@ -167,6 +168,10 @@ impl Files {
             locks.push(disk.lock(&log.join("LOCK"))?);
         }
         Ok(Self { disk, db: db.to_owned(), log: log.to_owned(), _locks: locks })
+    }
+
+    pub fn has_log(&self) -> Result<bool, StoreError> {
+        Ok(self.disk.list(&self.log)?.iter().any(|name| is_data(name)))
     }
 
     /// Like [`Files::open`], for a caller that holds the locks.

@@ -23,7 +23,7 @@ use crate::node::backup::{BackupError, BackupReader, Description};
 use crate::node::clock::wall_ms;
 use crate::node::options::{cluster_settings, db_options, lock, open_options};
 use crate::node::random::{draw_cluster, random_u64};
-use crate::node::restore_note::RestoreNote;
+use crate::node::restore_note::{RestoreDetails, RestoreNote};
 use credentials::auth::Accounts;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
@@ -31,8 +31,8 @@ use engine::node_ids;
 use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
 use settings::Config;
 use state::backup::{
-    Ancestor, WITHOUT_HISTORY, drop_archive, drop_history, drop_row, record_ancestors,
-    restart_archive,
+    Ancestor, InheritedBackups, WITHOUT_HISTORY, drop_archive, drop_history, drop_row,
+    record_ancestors, restart_archive,
 };
 use state::{Table, View};
 use store::disk::LinuxDisk;
@@ -91,10 +91,10 @@ pub struct Draft {
     identity: Identity,
     /// The cluster that was backed up.
     pub source: u128,
-    /// The last archived entry of `source`, if the new cluster deliberately begins before it.
-    pub supersedes: Option<u64>,
-    /// Cluster settings that a recovery stores, by name.
-    pub settings: Vec<(String, String)>,
+    /// By default, the new cluster is a copy of `source` at the restored entry.
+    pub ancestors: Option<Vec<Ancestor>>,
+    pub backups: InheritedBackups,
+    pub details: RestoreDetails,
     /// For [`Source::archive`].
     pub archive: Option<String>,
     /// For [`RestoreNote::point_ms`].
@@ -115,8 +115,9 @@ impl Draft {
             options,
             identity,
             source: 0,
-            supersedes: None,
-            settings: Vec::new(),
+            ancestors: None,
+            backups: InheritedBackups::default(),
+            details: RestoreDetails::default(),
             archive: None,
             point_ms: None,
         }
@@ -166,6 +167,11 @@ impl Draft {
         }
         Db::take_over(self.disk.clone(), self.options.clone(), self.identity)
     }
+
+    /// The state at the last checkpoint. Drop it before the draft changes.
+    pub fn view(&self) -> Result<View, StoreError> {
+        Ok(View::new(self.open()?.published().snapshot()))
+    }
 }
 
 /// Makes the files of a node from the database that `fill` writes. The new revisions begin at
@@ -211,6 +217,17 @@ pub fn draft_recovery<T, E: From<RestoreError>>(
         Ok((restored, filled))
     });
     done.inspect_err(|_| remove_draft(dir))
+}
+
+/// Calls `fill` with a draft that is then removed.
+pub fn preview<T, E: From<RestoreError>>(
+    dir: &DataDir,
+    config: &Config,
+    fill: impl FnOnce(&mut Draft) -> Result<T, E>,
+) -> Result<T, E> {
+    let filled = fill(&mut Draft::begin(dir, config)?);
+    remove_draft(dir);
+    filled
 }
 
 /// Errors are ignored: a draft is not part of a store, and the next restore removes it too.
@@ -262,16 +279,19 @@ fn complete(
 ) -> Result<(Restored, InitialMember), RestoreError> {
     let mut db = draft.open()?;
     drop_history(&mut db)?;
-    let mut ancestors = View::new(db.published().snapshot()).ancestors()?;
-    let index = db.state().applied.index.0.max(draft.supersedes.unwrap_or(0));
-    ancestors.insert(0, Ancestor { cluster: draft.source, index });
+    let source =
+        Ancestor { cluster: draft.source, index: db.state().applied.index.0, replaced_ms: None };
+    let of_copy = source.with_older(View::new(db.published().snapshot()).ancestors()?);
+    let mut ancestors = draft.ancestors.clone().unwrap_or(of_copy);
     let (dropped_backup_url, members) = match purpose {
         Purpose::Restore => (drop_archive(&mut db)?, config.members()),
-        Purpose::Recovery => {
-            restart_archive(&mut db, &draft.settings)?;
-            (false, [(config.node.id, config.node.advertise.clone())].into())
-        }
+        Purpose::Recovery => (false, [(config.node.id, config.node.advertise.clone())].into()),
     };
+    if purpose == Purpose::Recovery || db.state().rules >= state::rules::RESTORE_INHERITS {
+        restart_archive(&mut db, &draft.backups)?;
+    } else {
+        ancestors.iter_mut().for_each(|it| it.replaced_ms = None);
+    }
     let access_warning = match purpose {
         Purpose::Restore => drop_requirement(&mut db, config)?,
         Purpose::Recovery => None,
@@ -292,10 +312,11 @@ fn complete(
     if draft.source != 0 {
         let note = RestoreNote {
             incarnation: draft.identity.incarnation,
-            author: author(config, draft, purpose).into(),
+            author: author(draft, purpose).into(),
             source: draft.source,
             revision: reached.applied.index.0,
             point_ms: draft.point_ms,
+            details: draft.details.clone(),
         };
         note.save(&*draft.disk, &config.storage.db)?;
     }
@@ -330,11 +351,11 @@ fn drop_requirement(db: &mut Db, config: &Config) -> Result<Option<&'static str>
 }
 
 /// The command or setting that the restore's event names.
-fn author(config: &Config, draft: &Draft, purpose: Purpose) -> &'static str {
+fn author(draft: &Draft, purpose: Purpose) -> &'static str {
     match purpose {
+        _ if draft.details.recover_setting.is_some() => "cluster.recover",
         Purpose::Restore if draft.archive.is_some() => "backup.restore",
         Purpose::Restore => "mmapd restore",
-        Purpose::Recovery if config.cluster.automatic => "cluster.recover",
         Purpose::Recovery => "mmapd recover",
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::restore::Draft;
 use super::{Files, absent, apply, members};
+use crate::node::restore_note::RestoreNote;
 use engine::membership_of;
 use engine::recovery_source::SurvivorEnd;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
@@ -38,6 +39,8 @@ pub struct Survey {
     pub changed_ms: u64,
     /// The state after `last`.
     pub view: View,
+    /// Set if the data was restored, and no node has served it since.
+    pub restore_note: Option<RestoreNote>,
     checkpoint: DbState,
     /// Empty if it is older than the checkpoint's snapshot.
     log: LogReport,
@@ -83,6 +86,8 @@ impl Files {
             voters,
             changed_ms: view.newest_stamp_ms(db.state().revision).unwrap_or(0),
             view,
+            restore_note: RestoreNote::load(&*self.disk, &self.db, identity.incarnation)
+                .unwrap_or_default(),
             checkpoint,
             log,
             options,
@@ -106,7 +111,7 @@ impl Files {
     }
 
     /// The cluster and the last committed entry, as far as corrupt or incomplete files show them.
-    pub(crate) fn last_commit(&self) -> Result<(Option<u128>, LogId), StoreError> {
+    pub fn last_commit(&self) -> Result<(Option<u128>, LogId), StoreError> {
         let log = inspect_log(&*self.disk, &self.log, &mut |_| {})?;
         let file = DbInspector::open(&*self.disk, &self.db, &mut Findings::default())?;
         let identity = file.as_ref().and_then(DbInspector::identity);
@@ -146,14 +151,19 @@ impl Survey {
         self.log.identity(index).filter(|_| index <= self.last.index).map(|(_, chain)| chain)
     }
 
-    /// Replaces the draft with the state after [`Self::last`].
-    pub fn fill(&self, draft: &mut Draft) -> Result<(), StoreError> {
+    /// Replaces the draft with the state after `last`, an entry from [`Self::committed`] on.
+    pub fn fill(&self, draft: &mut Draft, last: Index) -> Result<(), StoreError> {
         draft.source = self.identity.cluster;
-        self.copy(draft.disk().clone(), draft.path()).map(drop)
+        self.copy(draft.disk().clone(), draft.path(), last).map(drop)
     }
 
     /// Copies and verifies the checkpoint, applies the log to the copy, and makes that durable.
-    pub(super) fn copy(&self, disk: Arc<dyn Disk>, path: &Path) -> Result<Db, StoreError> {
+    pub(super) fn copy(
+        &self,
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        last: Index,
+    ) -> Result<Db, StoreError> {
         let Self { identity, options, .. } = self;
         let pinned = Db::open(Arc::new(ReadOnlyDisk), options.clone(), *identity)?.pin();
         if let Some(pinned) = pinned {
@@ -167,7 +177,7 @@ impl Survey {
             discard(&*disk, path)?;
         }
         let mut db = Db::open(disk, DbOptions { path: path.into(), ..options.clone() }, *identity)?;
-        if let Some(corruption) = apply(&mut db, &self.log, self.last.index)? {
+        if let Some(corruption) = apply(&mut db, &self.log, last)? {
             return Err(corruption);
         }
         engine::data_dir::checkpoint(&mut db)?;

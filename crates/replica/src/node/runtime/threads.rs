@@ -109,6 +109,7 @@ pub(crate) struct Context {
     pub(crate) is_initialized: Arc<AtomicBool>,
     pub(crate) leader: watch::Sender<Option<NodeId>>,
     pub(crate) unavailable: watch::Sender<Option<Unavailable>>,
+    pub(crate) is_superseded: Arc<AtomicBool>,
     /// The last applied index that is visible to readers.
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) accounts: Arc<AccountsMirror>,
@@ -578,7 +579,9 @@ impl NodeLoop {
 
     /// Publishes a new status if one is due, or if the role, the term or the leader has changed.
     fn publish(&mut self, is_due: bool) {
-        let unavailable = self.core.unavailable();
+        let is_superseded = self.context.is_superseded.load(Ordering::Relaxed);
+        let unavailable =
+            if is_superseded { Some(Unavailable::Superseded) } else { self.core.unavailable() };
         if *self.context.unavailable.borrow() != unavailable {
             match unavailable {
                 Some(cause) => telemetry::log!(ERROR, %cause, "not serving clients"),

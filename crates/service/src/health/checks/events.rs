@@ -1,9 +1,9 @@
 //! Incidents that nobody has acknowledged.
 
-use super::Facts;
 use super::findings::Findings;
-use api::findings::{RESTORE_POINTS_LOST, RESTORED};
-use api::health::Severity;
+use super::{Facts, RecoveryFacts};
+use api::findings::{ACCESS_RESTORED, RESTORE_POINTS_LOST, RESTORED, SECOND_CLUSTER};
+use api::health::Severity::{Advice, Failure};
 use api::moment;
 use state::EventKind;
 use state::events::StoredEvent;
@@ -13,15 +13,34 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     for StoredEvent { id, event, .. } in &stored.open_incidents {
         let time = moment::utc(event.wall_ms);
         let detail = &event.detail;
-        let (kind, observed) = if event.kind == EventKind::Restored {
-            (
-                RESTORED,
-                format!("The data was {detail}. Any later writes to that cluster are missing."),
-            )
+        let checked = format!("At {time}, a check of the archive found that {detail}.");
+        let (severity, kind, observed) = if event.kind == EventKind::Restored {
+            let observed =
+                format!("The data was {detail}. Any later writes to that cluster are missing.");
+            (Advice, RESTORED, observed)
+        } else if event.kind == EventKind::AccessRestored {
+            (Failure, ACCESS_RESTORED, name_restored_access(&stored.recovery, found))
+        } else if event.kind == EventKind::SecondCluster {
+            (Failure, SECOND_CLUSTER, checked)
         } else {
-            (RESTORE_POINTS_LOST, format!("At {time}, a check of the archive found that {detail}."))
+            (Advice, RESTORE_POINTS_LOST, checked)
         };
-        found.add(Severity::Advice, kind, None, observed).command =
+        found.add(severity, kind, None, observed).command =
             Some(format!("mmapctl events ack {id}"));
     }
+}
+
+/// Adds a finding for each change, if the caller may see names. Returns the summary.
+fn name_restored_access(recovery: &RecoveryFacts, found: &mut Findings) -> String {
+    let RecoveryFacts { access, may_name, .. } = recovery;
+    for change in access.changes.iter().filter(|_| *may_name) {
+        let observed = format!("After the recovery, {}.", change.what);
+        found.add(Failure, ACCESS_RESTORED, None, observed).command.clone_from(&change.command);
+    }
+    format!(
+        "Revocations and rotations that a recovery has undone: {}. {}Repeat those that still apply, \
+         then acknowledge the event.",
+        crate::incidents::count(access),
+        if *may_name { "" } else { "Callers with `operate` see their names. " }
+    )
 }

@@ -7,6 +7,7 @@ mod events;
 mod findings;
 mod members;
 mod protection;
+mod recovery;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -26,8 +27,9 @@ use raft::types::Membership;
 use state::Quota;
 use state::events::StoredEvent;
 
+pub(super) use recovery::RecoveryFacts;
 pub(super) use timing::round_trip_limit_ms;
-pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token};
+pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token, due_sas_tokens};
 
 /// Everything that the checks know.
 #[derive(Debug)]
@@ -82,6 +84,7 @@ pub(super) struct StoredFacts {
     pub(super) history_age: Duration,
     pub(super) quotas: Vec<Quota>,
     pub(super) open_incidents: Vec<StoredEvent>,
+    pub(super) recovery: RecoveryFacts,
     /// The tokens that have an expiry.
     pub(super) tokens: Vec<Token>,
     /// All credentials of administrators expire within [`TOKEN_WARNING_MS`].
@@ -138,6 +141,7 @@ pub(super) fn judge(facts: &Facts) -> Health {
     configuration::check(facts, &mut found);
     protection::check(facts, &mut found);
     restore::check(facts, &mut found);
+    recovery::check(facts, &mut found);
     events::check(facts, &mut found);
     // Last, because it reports only the alarms that no other finding explains.
     alarms::check(facts, &mut found);

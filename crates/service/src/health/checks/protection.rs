@@ -14,6 +14,7 @@ const CERTIFICATE_FAILURE_MS: u64 = 7 * DAY_MS;
 
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     check_backups(facts, found);
+    tokens::check_sas(facts, found);
     let open: Vec<_> = facts.observed().filter(|(_, it)| !it.authenticates).collect();
     if open.len() == facts.observed().count() {
         let observed = "Authentication is disabled, so any client can read and change everything. \

@@ -329,6 +329,10 @@ fn backups_certificates_and_tokens_age() {
     expect(&["advice backup-unverified@1"], |it| {
         it.of(1).backups.as_mut().unwrap().verified_ms = Some(NOW - 3 * DAY);
     });
+    let sas = |ms| move |it: &mut Facts| it.of(3).backups.as_mut().unwrap().sas_expires_ms = ms;
+    expect(&[], sas(Some(NOW + 8 * DAY)));
+    expect(&["advice token-expires@3"], sas(Some(NOW + 6 * DAY)));
+    expect(&["advice token-expired@3"], sas(Some(NOW - DAY)));
     expect(&["failure no-authentication@3"], |it| it.of(3).authenticates = false);
     let valid = |before, after| {
         move |it: &mut Facts| {

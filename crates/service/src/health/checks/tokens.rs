@@ -1,8 +1,8 @@
 //! Checks the expiry of tokens, and the keys of JWT issuers.
 
-use super::StoredFacts;
 use super::findings::{Findings, about};
 use super::protection::{DAY_MS, expiry};
+use super::{Facts, StoredFacts};
 use crate::auth::quoted;
 use api::findings;
 use api::health::Severity::{Advice, Failure};
@@ -109,6 +109,26 @@ pub(super) fn check(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
         let observed =
             format!("Fetching the keys of issuer {issuer} failed {age} ago: {error}. {effect}");
         found.add(severity, findings::ISSUER_KEYS, None, observed);
+    }
+}
+
+/// The nodes whose SAS token for backups expires within a week or has expired, with that time.
+pub(in crate::health) fn due_sas_tokens(facts: &Facts) -> Vec<(u64, u64)> {
+    let limit_ms = facts.now_ms.saturating_add(TOKEN_WARNING_MS);
+    let all =
+        facts.observed().filter_map(|(id, it)| Some((id, it.backups.as_ref()?.sas_expires_ms?)));
+    all.filter(|(_, expires_ms)| *expires_ms <= limit_ms).collect()
+}
+
+pub(super) fn check_sas(facts: &Facts, found: &mut Findings) {
+    for (id, expires_ms) in due_sas_tokens(facts) {
+        let is_valid = facts.now_ms < expires_ms;
+        let kind = if is_valid { findings::TOKEN_EXPIRES } else { findings::TOKEN_EXPIRED };
+        let observed = format!(
+            "Node {id}'s Azure SAS token {}. Backups need a new AZURE_STORAGE_SAS_TOKEN.",
+            expiry(expires_ms, facts.now_ms)
+        );
+        found.add(Advice, kind, Some(id), observed);
     }
 }
 

@@ -170,6 +170,11 @@ impl Bucket for SimBucket {
         self.process.plan.is_directory
     }
 
+    /// These destinations hold one cluster's archive.
+    async fn has_neighbour(&self) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
     async fn create(&self) -> Result<(), Fault> {
         let created = self.request(|sim, route| {
             sim.check_creation(route);

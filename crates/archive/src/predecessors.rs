@@ -1,0 +1,66 @@
+//! Follows a restored or recovered cluster's archive back to those of its predecessors, which are
+//! beside it. Revisions increase from each cluster to the next.
+
+use crate::error::Error;
+use crate::listing::Listing;
+use crate::replay::Target;
+use crate::restore::Archive;
+use archiver::Fault;
+use archiver::layout::Manifest;
+
+impl Archive<'_> {
+    /// A predecessor's archive, if `target` is from before this cluster began.
+    pub fn predecessor_at(&self, target: Target) -> Result<Option<Self>, Error> {
+        let first = self.first_entry();
+        let is_earlier = match target {
+            Target::Latest => false,
+            Target::Revision(index) => index < first,
+            // A successor's revisions begin at its creation time in microseconds, or later. That
+            // tells a predecessor's point from an expired one.
+            Target::Time(at) => {
+                at <= first / 1000 && self.oldest_manifest()?.is_some_and(|it| at < it.time_ms)
+            }
+        };
+        match (is_earlier.then(|| self.predecessor()).transpose()?.flatten(), target) {
+            (Some((_, last)), Target::Revision(index)) if index > last => Ok(None),
+            (Some((archive, _)), _) => Ok(Some(archive.predecessor_at(target)?.unwrap_or(archive))),
+            (None, _) => Ok(None),
+        }
+    }
+
+    /// The nearest predecessor that has an archive here, and its last entry before the succession.
+    pub(crate) fn predecessor(&self) -> Result<Option<(Self, u64)>, Fault> {
+        let all = self.oldest_manifest()?.unwrap_or_default().predecessors;
+        for known in all.iter().filter(|it| it.cluster.bytes().all(|it| it.is_ascii_hexdigit())) {
+            let mut source = self.source.clone();
+            source.bucket = source.bucket.parent().below(&known.cluster);
+            let listing = match source.list() {
+                // The credentials may reach only this archive.
+                Err(Fault::Denied(_)) => continue,
+                listed => Listing::new(listed?),
+            };
+            let archive = Self { source, listing, identities: self.identities.clone() };
+            if archive.first_entry() < self.first_entry() {
+                return Ok(Some((archive, known.index)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last entry of the oldest full backup; `u64::MAX` without one.
+    pub(crate) fn first_entry(&self) -> u64 {
+        self.listing.manifests().last().map_or(u64::MAX, |(index, _)| *index)
+    }
+
+    fn oldest_manifest(&self) -> Result<Option<Manifest>, Fault> {
+        for (_, listed) in self.listing.manifests().into_iter().rev() {
+            let content = self.source.retry(|| self.source.bucket.get(&listed.name));
+            match content.and_then(|content| Manifest::decode(&listed.name, &content)) {
+                Ok(manifest) => return Ok(Some(manifest)),
+                Err(outage @ Fault::Unavailable(_)) => return Err(outage),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,225 @@
+//! Plans the recovery of a cluster that has lost its majority, and writes its successor to a draft.
+//! Planning changes nothing.
+//!
+//! | module | role |
+//! |---|---|
+//! | `find` | finds the cluster's archive, and watches whether it still grows |
+//! | `sources` | compares the archive with a survivor, and combines the two |
+//! | `destination` | where the successor's backups go |
+
+mod destination;
+mod find;
+mod sources;
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::going_back::{LaterAccounts, restore_newest};
+use crate::replay::{Point, Target};
+use crate::source::Report;
+use archiver::Fault;
+pub use archiver::witness::Growth;
+pub use destination::backup_settings;
+pub use engine::recovery_source::RecoverySource;
+pub use find::FoundArchive;
+use replica::node::offline::Survey;
+use replica::node::offline::restore::Draft;
+use replica::node::restore_note::RestoreNote;
+use replica::node::wall_ms;
+use settings::Config;
+use state::View;
+use state::backup::{Ancestor, InheritedBackups};
+
+/// Where to look for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ArchiveUrl<'a> {
+    /// The URL in the survivor's data or in the settings, if there is one.
+    Stored,
+    /// This URL, which may end with a cluster's ID.
+    Given(&'a str),
+    Ignored,
+}
+
+/// What a recovery may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Inputs<'a> {
+    pub config: &'a Config,
+    pub survivor: Option<&'a Survey>,
+    /// The cluster to recover if there is no survivor. By default, the only one without a successor.
+    pub cluster: Option<u128>,
+    pub url: ArchiveUrl<'a>,
+    /// A file with private `age` keys, or an empty path, and the flag or setting that errors name.
+    pub identity: (&'a Path, &'static str),
+    /// An earlier point needs the archive, and may be in that of a predecessor.
+    pub target: Target,
+    /// The result is a copy without backups, and nobody's successor.
+    pub is_rehearsal: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error("there is no surviving data and no archive to recover from")]
+    NoSource,
+    #[error("cannot use the archive: {0}")]
+    Archive(#[from] Error),
+    #[error("cluster {cluster:032x} already has a successor, whose archive is {url}")]
+    Successor { cluster: u128, url: String },
+    #[error(
+        "the cluster has two histories at revision {0}, because a copy of its disks has run, or a \
+         majority of them was rolled back"
+    )]
+    Fork(u64),
+}
+
+impl From<Fault> for PlanError {
+    fn from(fault: Fault) -> Self {
+        Self::Archive(fault.into())
+    }
+}
+
+#[derive(Debug)]
+pub struct Plan<'a> {
+    pub inputs: Inputs<'a>,
+    /// Which one has the newest entry.
+    pub source: RecoverySource,
+    pub archive: Option<FoundArchive<'a>>,
+    /// The newest point that can be recovered. A survivor's time may be unknown, and is 0 then.
+    pub latest: Point,
+    /// The survivor's last usable entry, and those that the archive's log adds to it.
+    bridge: Option<RangeInclusive<u64>>,
+}
+
+/// The result of [`Plan::fill`].
+#[derive(Debug)]
+pub struct Filled<T> {
+    pub point: Point,
+    /// The cluster that is replaced.
+    pub cluster: u128,
+    /// Its `backup.interval`.
+    pub interval: Duration,
+    pub inspected: T,
+}
+
+/// What a successor takes from its predecessor's newest state, whichever point it begins at.
+struct Legacy<T> {
+    cluster: u128,
+    ancestors: Vec<Ancestor>,
+    accounts: LaterAccounts,
+    backups: InheritedBackups,
+    interval: Duration,
+    inspected: T,
+}
+
+/// Chooses the source of a recovery.
+pub fn plan<'a>(inputs: Inputs<'a>, report: Report<'a>) -> Result<Plan<'a>, PlanError> {
+    Plan::new(inputs, find::find(inputs, report)?)
+}
+
+impl Plan<'_> {
+    /// Writes the recovered state to `draft`. `inspect` receives the newest state that can be read.
+    pub fn fill<T>(
+        &self,
+        draft: &mut Draft,
+        inspect: impl Fn(&View) -> T,
+    ) -> Result<Filled<T>, Error> {
+        let Inputs { config, target, .. } = self.inputs;
+        let goes_back = target != Target::Latest;
+        let newest = if goes_back { self.newest_legacy(draft, &inspect)? } else { None };
+        let point = self.restore(draft, target)?;
+        self.check_time(point)?;
+        let view = draft.view()?;
+        let Legacy { cluster, ancestors, accounts, backups, interval, inspected } = match newest {
+            Some(newest) => newest,
+            None => self.legacy(draft.source, &view, &inspect)?,
+        };
+        draft.point_ms = Some(point.time_ms).filter(|it| *it != 0);
+        draft.ancestors = Some(ancestors);
+        draft.backups = destination::changes_to(&view, backups)?;
+        draft.details.is_recovery = true;
+        draft.details.recover_setting =
+            config.cluster.automatic.then(|| config.cluster.recover.clone());
+        if goes_back {
+            draft.details.access = accounts.undone_by(&view)?;
+        } else if let Some(note) = self.restore_note() {
+            draft.details.access = note.details.access.clone();
+        }
+        Ok(Filled { point, cluster, interval, inspected })
+    }
+
+    /// Set if the survivor is the unused result of a restore.
+    #[must_use]
+    pub fn restore_note(&self) -> Option<&RestoreNote> {
+        self.inputs.survivor?.restore_note.as_ref()
+    }
+
+    /// The newest entry that is known to exist.
+    fn last_entry(&self) -> u64 {
+        self.archive.as_ref().map_or(0, FoundArchive::last_entry).max(self.latest.index)
+    }
+
+    /// Overwrites `draft`. `None` if nothing after the target can be read.
+    fn newest_legacy<T>(
+        &self,
+        draft: &mut Draft,
+        inspect: &impl Fn(&View) -> T,
+    ) -> Result<Option<Legacy<T>>, Error> {
+        if self.source == RecoverySource::Archive
+            && let Some(view) = restore_newest(draft, |draft, target| self.restore(draft, target))?
+        {
+            return self.legacy(draft.source, &view, inspect).map(Some);
+        }
+        self.inputs
+            .survivor
+            .map(|it| self.legacy(it.identity.cluster, &it.view, inspect))
+            .transpose()
+    }
+
+    fn legacy<T>(
+        &self,
+        cluster: u128,
+        view: &View,
+        inspect: &impl Fn(&View) -> T,
+    ) -> Result<Legacy<T>, Error> {
+        Ok(Legacy {
+            cluster,
+            ancestors: self.ancestors(cluster, view.ancestors()?),
+            accounts: LaterAccounts::of(view, self.last_entry())?,
+            backups: destination::inherit(self, view)?,
+            interval: backup_settings(self.inputs.config, view)?.interval,
+            inspected: inspect(view),
+        })
+    }
+
+    fn ancestors(&self, cluster: u128, mut older: Vec<Ancestor>) -> Vec<Ancestor> {
+        if self.inputs.is_rehearsal {
+            return Vec::new();
+        }
+        // Empty nodes recover independently, and must reach the same state.
+        let now_ms = self.inputs.survivor.map_or(0, |_| wall_ms());
+        let archived_ms = self.archive.as_ref().map_or(0, |it| it.summary.written_ms);
+        let replaced_ms = Some(now_ms.max(archived_ms));
+        // The recovery of a restored directory replaces the original.
+        let archived = self.restore_note().and_then(|note| note.details.archived);
+        if let Some((original, index)) = older.first_mut().zip(archived) {
+            *original = Ancestor { index, replaced_ms, ..*original };
+        }
+        Ancestor { cluster, index: self.last_entry(), replaced_ms }.with_older(older)
+    }
+
+    /// Fails if the archive may lack writes from before the requested time that a survivor has.
+    fn check_time(&self, reached: Point) -> Result<(), Error> {
+        let Inputs { target: Target::Time(at), survivor: Some(survivor), .. } = self.inputs else {
+            return Ok(());
+        };
+        let is_at_end = self.archive.as_ref().is_some_and(|it| reached.index >= it.last_entry());
+        if (is_at_end && survivor.view.revision() > reached.index) || at > wall_ms() {
+            return Err(Error::NotCovered(format!(
+                "the archive ends at {reached}, before that time; let the old cluster upload its later \
+                 writes, or name a revision"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,191 @@
+//! Finds a second cluster by its archive. Both sides of a partition often reach the archive, although
+//! they cannot reach each other.
+//!
+//! An idle cluster uploads nothing, so silence proves nothing. And an archive may be a copy, so it
+//! never stops a running cluster.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lineage::Summary;
+
+const WINDOW_MAX_MS: u64 = 30_000;
+
+/// How long a recovery watches the archive at a time, given `backup.interval`.
+#[must_use]
+pub fn window_ms(interval_ms: u64) -> u64 {
+    interval_ms.saturating_mul(3).min(WINDOW_MAX_MS)
+}
+
+/// What a recovery has seen in the archive of the cluster that it is about to replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Growth {
+    None,
+    /// A last upload has arrived, which the recovery must include.
+    Stopped,
+    /// The cluster is running, or the archive is still being copied.
+    Continues,
+}
+
+/// `ends` has the archive's last entry at the start, and after each window. `None` asks for another
+/// window.
+#[must_use]
+pub fn growth(ends: &[u64]) -> Option<Growth> {
+    match *ends {
+        [first, second] if second <= first => Some(Growth::None),
+        [] | [_] | [_, _] => None,
+        [.., second, third] if third <= second => Some(Growth::Stopped),
+        [..] => Some(Growth::Continues),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kinship {
+    Successor,
+    /// Another recovery of the same predecessor.
+    Sibling,
+    /// It has writes from after the recovery.
+    Predecessor,
+}
+
+/// A cluster that clients may take for this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rival {
+    pub cluster: String,
+    pub kinship: Kinship,
+    last: u64,
+    written_ms: u64,
+}
+
+impl Rival {
+    /// Of `own`, only the ID and the predecessors matter.
+    #[must_use]
+    pub fn of(own: &Summary, other: &Summary) -> Option<Self> {
+        let predecessor = own.predecessors.iter().find(|it| it.cluster == other.cluster);
+        let kinship = if let Some(known) = predecessor {
+            // A survivor's uncommitted entries can reach beyond the predecessor's later writes.
+            let has_written = other.written_ms > known.replaced_ms? || other.last > known.index;
+            has_written.then_some(Kinship::Predecessor)?
+        } else if other.replaces(&own.cluster) {
+            Kinship::Successor
+        } else {
+            let mut replaced = own.predecessors.iter().filter(|it| it.replaced_ms.is_some());
+            let is_sibling = replaced.any(|it| other.replaces(&it.cluster));
+            (is_sibling && other.cluster != own.cluster).then_some(Kinship::Sibling)?
+        };
+        let Summary { cluster, last, written_ms, .. } = other;
+        Some(Self { cluster: cluster.clone(), kinship, last: *last, written_ms: *written_ms })
+    }
+}
+
+impl std::fmt::Display for Rival {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let what = match self.kinship {
+            Kinship::Successor => "has replaced this one",
+            Kinship::Sibling => "was recovered from the same cluster as this one",
+            Kinship::Predecessor => "has writes that its recovery as this cluster lacks",
+        };
+        write!(f, "cluster {} {what}", self.cluster)
+    }
+}
+
+/// The rivals that incidents have named, by ID. The cluster stores them with its events.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ReportedRivals(BTreeMap<String, Reported>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct Reported {
+    /// The rival's last archived entry at the time of the incident.
+    last: u64,
+    acknowledged_ms: Option<u64>,
+}
+
+impl ReportedRivals {
+    /// An unreadable row counts as empty, so that its rivals are reported again.
+    #[must_use]
+    pub fn decode(row: Option<&[u8]>) -> Self {
+        row.and_then(|row| serde_json::from_slice(row).ok()).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data")
+    }
+
+    /// Returns whether there is a new incident: a rival is unknown, or has written since it was
+    /// acknowledged.
+    pub fn add(&mut self, rivals: &[Rival]) -> bool {
+        let mut is_incident = false;
+        for &Rival { ref cluster, last, written_ms, .. } in rivals {
+            // The stamp excuses writes that were listed late, and the index a clock that is ahead.
+            let has_written = |known: &Reported| {
+                last > known.last && known.acknowledged_ms.is_some_and(|at| written_ms > at)
+            };
+            if self.0.get(cluster).is_none_or(has_written) {
+                self.0.insert(cluster.clone(), Reported { last, acknowledged_ms: None });
+                is_incident = true;
+            }
+        }
+        is_incident
+    }
+
+    pub fn acknowledge(&mut self, wall_ms: u64) {
+        for reported in self.0.values_mut() {
+            reported.acknowledged_ms.get_or_insert(wall_ms);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::Predecessor;
+
+    /// Each letter is a cluster, followed by its predecessors. Capitals were replaced at time 100, and
+    /// the others copied. All end at entry 10.
+    fn archive(line: &str) -> Summary {
+        let predecessor = |letter: char| Predecessor {
+            cluster: letter.to_ascii_lowercase().into(),
+            index: 10,
+            replaced_ms: letter.is_uppercase().then_some(100),
+        };
+        let predecessors = line.chars().skip(1).map(predecessor).collect();
+        Summary { cluster: line[..1].into(), last: 10, predecessors, ..Summary::default() }
+    }
+
+    #[test]
+    fn only_recoveries_create_rivals() {
+        for (own, other, last, written_ms, expected) in [
+            ("a", "bA", 10, 0, Some(Kinship::Successor)),
+            ("a", "cBA", 10, 0, Some(Kinship::Successor)),
+            ("a", "cBa", 10, 0, None),
+            ("dBA", "cA", 10, 0, Some(Kinship::Sibling)),
+            ("bA", "bA", 10, 0, None),
+            ("bA", "ca", 10, 0, None),
+            ("ba", "cA", 10, 0, None),
+            ("cBA", "bA", 10, 100, None),
+            ("bA", "a", 11, 100, Some(Kinship::Predecessor)),
+            ("bA", "a", 9, 101, Some(Kinship::Predecessor)),
+            ("ba", "a", 11, 101, None),
+        ] {
+            let rival = Rival::of(&archive(own), &Summary { last, written_ms, ..archive(other) });
+            assert_eq!(rival.map(|it| it.kinship), expected, "{own} {other} {last} {written_ms}");
+        }
+    }
+
+    #[test]
+    fn only_a_later_write_reopens_an_acknowledged_incident() {
+        let rival = |last, written_ms| {
+            [Rival { cluster: "b".into(), kinship: Kinship::Sibling, last, written_ms }]
+        };
+        let mut reported = ReportedRivals::default();
+        assert!(reported.add(&rival(10, 100)));
+        assert!(!reported.add(&rival(20, 200)));
+        reported.acknowledge(300);
+        assert!(!reported.add(&rival(30, 300)));
+        assert!(reported.add(&rival(31, 9000)));
+        reported.acknowledge(400);
+        assert!(!reported.add(&rival(31, 9000)));
+    }
+}
