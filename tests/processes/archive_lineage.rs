@@ -189,6 +189,22 @@ fn health_fails_until_the_identity_fits_the_recipients() {
 }
 
 #[test]
+fn a_restored_cluster_keeps_recipients_that_its_settings_lack() {
+    let site = Site::new();
+    put_archived(&site.create("live", &[("ENCRYPT_TO", PUBLIC_KEY)]), "secret");
+    fs::write(site.dir.path().join("identity"), PRIVATE_KEY).expect("a file");
+    let url = put_archived(&site.spawn("live", &[("IDENTITY", "../identity")]), "restored");
+    let extensions: Vec<_> = files(url.as_ref())
+        .iter()
+        .filter_map(|it| it.extension()?.to_str().map(String::from))
+        .collect();
+    assert!(
+        extensions.contains(&"age".into()) && !extensions.contains(&"zst".into()),
+        "{extensions:?}"
+    );
+}
+
+#[test]
 fn restore_from_leaves_the_source_unchanged_and_yields_to_own_backups() {
     let source = Site::new();
     let from = ("RESTORE_FROM", &*source.url);

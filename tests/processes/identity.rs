@@ -96,7 +96,9 @@ fn the_use_of_an_expiring_token_on_any_member_raises_the_gauge() {
 #[test]
 fn a_held_upgrade_stores_nothing_that_older_members_would_ignore() {
     default_timeouts();
-    let cluster = start(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = crate::upgrade::held_at_version_6(1);
+    set_tokens(&mut cluster.nodes[0], &["admin"]);
+    cluster.start_all();
     let node = &cluster.nodes[0];
     ok(node, "admin", "POST /v1/auth/tokens", json!({"name": "app"}));
     for (line, body) in [

@@ -203,13 +203,13 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
     let node = &mut cluster.nodes[0];
     let id = node.status().expect("it serves")["cluster_id"].as_str().map(str::to_owned);
     let id = id.and_then(|id| u128::from_str_radix(&id, 16).ok()).expect("an id");
-    let later = Address { cluster: id, node: NodeId(2), incarnation: 9, rules: Rules(9) };
+    let later = Address { cluster: id, node: NodeId(2), incarnation: 9, rules: Rules(99) };
     let packet =
-        wire::encode_maintenance(later, NodeId(1), Maintenance::Outdated { rules: Rules(9) }, 0);
+        wire::encode_maintenance(later, NodeId(1), Maintenance::Outdated { rules: Rules(99) }, 0);
     // The node may end before it answers.
     drop(node.client().ask("POST", "/v1/raft/append", &[], &packet));
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
-    let said = "the cluster needs a newer mmapd than this one: it uses feature version 9";
+    let said = "the cluster needs a newer mmapd than this one: it uses feature version 99";
     assert!(node.log_tail().contains(said), "{}", node.log_tail());
 }
 

@@ -102,7 +102,8 @@ fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
     let mut pods = Pods::with_backups();
     pods.archived(pods.put(1, "first"));
     let good = pods.put(1, "good");
-    pods.archived(pods.put(1, "mistake"));
+    let mistake = pods.put(1, "mistake");
+    pods.archived(mistake);
     let old = pods.current_id();
     for (point, why) in [("999999", "does not cover"), ("2099-01-01T00:00:00Z", "archive ends at")]
     {
@@ -116,6 +117,17 @@ fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
     wait("all nodes to leave", || ALL.iter().all(|id| pods.has_quarantined(*id)).then_some(()));
     pods.has_voters(&ALL);
     assert_eq!(pods.get(2), "good");
+
+    // A corrected point needs the current cluster's ID.
+    pods.archived(pods.put(1, "too early"));
+    let corrected = format!("{}@{mistake}", pods.current_id());
+    pods.restart_with(&format!("{old}@{mistake}"), &ALL);
+    wait("the advice", || {
+        pods.json(2, "/v1/cluster/health").to_string().contains(&corrected).then_some(())
+    });
+    pods.restart_with(&corrected, &ALL);
+    wait("the other point", || ALL.iter().all(|id| pods.get(*id) == "mistake").then_some(()));
+    pods.has_voters(&ALL);
 
     pods.archived(pods.put(1, "second"));
     let better = pods.put(1, "better");
@@ -154,7 +166,7 @@ fn databases_without_logs_ignore_an_expired_value_and_are_recovered_by_the_curre
 }
 
 #[test]
-fn an_old_majority_that_returns_beside_the_successor_is_not_ready() {
+fn an_old_majority_that_returns_beside_the_successor_serves_no_clients() {
     let mut pods = Pods::new(3);
     pods.start(&ALL);
     pods.has_voters(&ALL);
@@ -168,4 +180,16 @@ fn an_old_majority_that_returns_beside_the_successor_is_not_ready() {
     pods.restart_with("", &[2, 3]);
     pods.waits(2, "node 1 belongs to a cluster that has replaced this node's");
     pods.waits(1, "back up both");
+
+    // The proof outlasts the successor's process, but not its data.
+    pods.waits(3, "mmapctl backup --stale");
+    pods.node(1).kill();
+    for (method, query) in [("PUT", ""), ("GET", "?consistency=stale")] {
+        let reply = pods.ask_as(TOKEN, 2, method, &format!("/v1/keys/k{query}"), "");
+        assert_eq!(reply.expect("a response").status, 503);
+    }
+    pods.ctl(2, &["backup", "--stale", "saved"], 0);
+    pods.wipe(&[1]);
+    pods.spawn(&[1]);
+    pods.put(2, "resumed");
 }

@@ -8,7 +8,7 @@ use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, NOT_FOUND, USAGE};
 use crate::accounts::{ask, begin, ok, set_tokens};
 use crate::archive::{Fixture, has, run};
-use crate::upgrade::restore_version_6;
+use crate::upgrade::{held_at_version_6, restore_version_6};
 
 const ACKNOWLEDGE: &str = "POST /v1/cluster/events/acknowledge";
 const CONFIG: [&str; 4] = ["--config", "node.toml", "--config", "../tuning.toml"];
@@ -39,7 +39,6 @@ fn changes_through_a_follower_name_their_author_and_no_secret() {
     let [leader, follower, _] = &cluster.nodes[..] else { unreachable!() };
     ok(leader, "admin", "POST /v1/cluster/leader", json!({"to": leader.id}));
     ok(follower, "admin", "PATCH /v1/settings", json!({"storage.quota": "3GiB"}));
-    assert_eq!(events(follower), [""; 0], "a held upgrade records nothing");
     ok(follower, "admin", ACKNOWLEDGE, json!({}));
 
     ok(follower, "admin", "POST /v1/cluster/upgrade", Json::Null);
@@ -57,7 +56,8 @@ fn changes_through_a_follower_name_their_author_and_no_secret() {
     assert_eq!(
         events(follower),
         [
-            "upgraded by admin: activated feature version 8 (was 7)",
+            r#"settings-changed by admin: set storage.quota to "3GiB""#,
+            "upgraded by admin: activated feature version 9 (was 8)",
             r#"settings-changed by admin: set storage.quota to "4GiB" (was "3GiB")"#,
             "members-changed by admin: made node 3 a learner",
             "members-changed by admin: removed node 3",
@@ -108,6 +108,15 @@ fn restore_on_three_nodes_is_one_incident_until_it_is_acknowledged() {
 }
 
 #[test]
+fn a_feature_version_without_events_records_none() {
+    let mut cluster = held_at_version_6(1);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    ok(node, "admin", ACKNOWLEDGE, json!({}));
+    assert_eq!(events(node), [""; 0]);
+}
+
+#[test]
 fn restore_of_an_older_feature_version_is_reported() {
     let mut cluster = Cluster::new(1, "");
     restore_version_6(&cluster.nodes[0].dir, &CONFIG);
@@ -115,7 +124,7 @@ fn restore_of_an_older_feature_version_is_reported() {
     let node = &cluster.nodes[0];
     wait_for_newest_rules(node.addr, "");
     wait("the advice", || finding(node, "restored"));
-    assert_eq!(events(node)[0], "upgraded by -: activated feature version 8 (was 6)");
+    assert_eq!(events(node)[0], "upgraded by -: activated feature version 9 (was 6)");
 }
 
 #[test]

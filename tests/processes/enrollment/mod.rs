@@ -9,6 +9,8 @@ mod files;
 mod mistakes;
 mod moves;
 mod recover;
+mod recover_points;
+mod recover_splits;
 mod saved_files;
 mod site;
 mod threads;

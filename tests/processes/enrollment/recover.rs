@@ -1,6 +1,6 @@
 //! `mmapd recover`.
 
-use client::Client;
+use client::{Client, Health, HealthFinding};
 use rustix::process::Signal;
 
 use super::site::Site;
@@ -8,40 +8,55 @@ use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
 use crate::support::process::{Cluster, Node, wait};
 use crate::support::timing::{DEADLINE, quick_elections};
 
-const RECOVER: &str = "mmapd recover --majority-is-lost --no-start";
+pub(super) const RECOVER: &str = "mmapd recover --majority-is-lost --no-start";
 /// Lists the files of machine 2 with their checksums. Lock files name the last process.
 const FILES: &str = "find 2/data -type f ! -iname '*lock' -exec cksum {} + | sort";
 
 /// Three voters that have the CA's key.
-fn three_machines() -> Site {
+pub(super) fn three_machines() -> Site {
     let site = Site::new().bootstrap(3, "");
     site.wait_for_voters(&[1, 2, 3]);
     assert_eq!(site.ca_key(1), site.ca_key(2));
     site
 }
 
-fn enable_backups(site: &Site, options: &str) {
+pub(super) fn enable_backups(site: &Site, options: &str) {
     site.ok("mmapctl settings set backup.interval=100ms");
     site.ok(&format!("mmapctl backups enable $PWD/archive {options}"));
 }
 
-/// Writes the key `order`, and waits until the archive has it.
-fn archive(site: &Site, value: &str) {
+/// Writes the key `order`, and waits until the archive has it. Returns the revision.
+pub(super) fn archive(site: &Site, value: &str) -> u64 {
     let revision = site.json(&format!("mmapctl put order {value}"))["revision"].as_u64();
-    assert!(revision.is_some());
+    let revision = revision.expect("a revision");
     wait("the write is archived", || {
         let status = site.run("mmapctl backups -o json").ok()?;
         let status: serde_json::Value = serde_json::from_str(&status).ok()?;
-        (status["ranges"].as_array()?.last()?["to_revision"].as_u64() >= revision).then_some(())
-    });
+        (status["ranges"].as_array()?.last()?["to_revision"].as_u64()? >= revision)
+            .then_some(revision)
+    })
 }
 
-fn kill_all(site: &mut Site) {
+/// The findings with this name. `mmapctl` is that command with its options.
+pub(super) fn findings(site: &Site, mmapctl: &str, name: &str) -> Vec<HealthFinding> {
+    let health: Health = wait("a response", || {
+        let text = site.ok(&format!("{mmapctl} health -o json || true"));
+        serde_json::from_str(&text).ok().filter(|it: &Health| it.node.is_some())
+    });
+    health.findings.into_iter().filter(|it| it.name == name).collect()
+}
+
+/// Waits for a finding with this name.
+pub(super) fn finding(site: &Site, mmapctl: &str, name: &str) -> HealthFinding {
+    wait(name, || findings(site, mmapctl, name).pop())
+}
+
+pub(super) fn kill_all(site: &mut Site) {
     site.nodes.iter_mut().for_each(Node::kill);
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in:\n{text}");
     }
@@ -89,6 +104,9 @@ fn an_untouched_client_continues_after_two_machines_are_lost() {
     let order = runtime.block_on(async { client.get("order").await }).expect("a read");
     assert_eq!(order.expect("the key").value, "new");
     site.ok("cmp old.db 2/data/quarantine/recovered-*/db.mmapd; cmp ca.pem 2/data/tls/ca.pem");
+    site.ok("mmapd backup old --majority-is-lost --dir 2/data/quarantine/recovered-*");
+    assert_has(&site.ok("mmapd restore old --dir temp; mmapd export --dir temp"), &["old"]);
+    assert_has(&site.ok("mmapd export old.db none 2>&1"), &["none has no log"]);
 
     for (machine, token) in site.printed(2, "mmapd-join-").iter().enumerate() {
         site.start(machine, &format!("join {token}"));
@@ -122,6 +140,10 @@ fn lost_machines_that_return_stop_when_they_meet_the_successor() {
         assert_eq!(site.nodes[machine].exit_code(), Some(78));
         assert_has(&site.output(machine), &["its successor responded at"]);
     }
+    assert_has(
+        &(site.output(0) + &site.output(1)),
+        &["has the committed entries", "`mmapd export /"],
+    );
     assert_eq!(site.ok("mmapctl --endpoint $M2 get order"), "old");
 
     // A machine that was off neither starts nor creates another successor, even after a rotation.
@@ -250,4 +272,23 @@ fn a_hand_configured_cluster_is_recovered_on_its_newest_survivor() {
     // The old list of members does not keep the node from its new cluster.
     newest.start();
     put(newest, "after");
+}
+
+#[test]
+fn root_leaves_only_files_of_the_directory_owner() {
+    let is_root = rustix::process::geteuid().is_root().then_some(());
+    let Some(()) = crate::skip::require("root", is_root.ok_or("chown needs root".into())) else {
+        return;
+    };
+    let mut site = Site::new().bootstrap(1, "");
+    enable_backups(&site, "");
+    archive(&site, "old");
+    kill_all(&mut site);
+    site.ok("mkdir empty; chown -R 4242:4242 0/data archive empty");
+    site.ok(&format!("{RECOVER} --dir empty/data --advertise $M1 --from archive"));
+    site.start(0, "recover --majority-is-lost");
+    archive(&site, "new");
+    site.nodes[0].signal(Signal::TERM);
+    assert_eq!(site.nodes[0].exit_code(), Some(0));
+    assert_eq!(site.ok("find 0/data archive empty ! -uid 4242 ! -name '*.part'"), "");
 }

@@ -1,0 +1,132 @@
+//! `mmapd recover` to an earlier point, from a corrupt archive, and the revisions from before a recovery.
+
+use client::Severity;
+
+use super::recover::{
+    RECOVER, archive, assert_has, enable_backups, finding, findings, kill_all, three_machines,
+};
+use super::site::Site;
+use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
+use crate::support::process::wait;
+
+#[test]
+fn going_back_names_the_returning_access_with_commands_that_revoke_it() {
+    let mut site = Site::new().bootstrap(1, "");
+    enable_backups(&site, "");
+    site.ok("mmapctl role set shop --prefix order; mmapctl role set monitor --verbs observe");
+    let create = |name: &str, role: &str| {
+        format!(
+            "mmapctl --token {}",
+            site.ok(&format!("mmapctl token create {name} --role {role}"))
+        )
+    };
+    let revoked =
+        [("'old intern'", "root"), ("rotated", "root"), ("demoted", "root"), ("app", "shop")];
+    let revoked = revoked.map(|(name, role)| create(name, role));
+    let monitor = create("monitor", "monitor");
+    let good = archive(&site, "good");
+    site.ok("mmapctl token revoke 'old intern'; mmapctl token rotate rotated --overlap 0");
+    site.ok("mmapctl token update demoted --revoke root; mmapctl role revoke shop --verbs write --prefix order");
+    site.ok(&format!(
+        "mmapctl ca rotate; mmapctl backups enable $PWD/archive --encrypt-to {PUBLIC_KEY}"
+    ));
+    archive(&site, "mistake");
+    kill_all(&mut site);
+
+    let names = ["old intern", "rotated", "demoted", "allows write on the prefix"];
+    site.ok(&format!("umask 077; echo {PRIVATE_KEY} >age.key"));
+    let restore = format!("mmapd restore --from archive --revision {good}");
+    assert_has(&site.ok(&format!("{restore} --dir blind 2>&1")), &["the list is incomplete"]);
+    assert_has(&site.ok(&format!("{restore} --dir copy --identity age.key 2>&1")), &names);
+    assert_has(&site.ok("mmapd recover --dir copy --advertise $M1"), &names);
+    assert_has(&site.ok(&format!("mmapd recover --dir 0/data --revision {good}")), &names);
+
+    site.start(0, &format!("recover --majority-is-lost --revision {good}"));
+    assert_eq!(site.ok("mmapctl get order"), "good");
+    let summary = finding(&site, &monitor, "access-restored");
+    assert_eq!(summary.severity, Severity::Failure);
+    assert_has(&summary.observed, &["undone: 4."]);
+    assert!(!site.ok(&format!("{monitor} events; {monitor} health || true")).contains("intern"));
+    let can_write =
+        || revoked.each_ref().map(|ctl| site.run(&format!("{ctl} put order x")).is_ok());
+    assert_eq!(can_write(), [true; 4]);
+    for found in findings(&site, "mmapctl", "access-restored") {
+        site.ok(&found.command.expect("a command"));
+    }
+    assert_eq!(can_write(), [false; 4]);
+    assert_eq!(findings(&site, "mmapctl", "access-restored"), []);
+    archive(&site, "encrypted");
+    site.fails("mmapctl backups verify", "--identity");
+}
+
+#[test]
+fn a_survivor_bridges_a_gap_and_the_recovery_can_stop_before_a_corrupt_segment() {
+    let mut site = three_machines();
+    enable_backups(&site, "");
+    let newest_segment = |site: &Site| site.ok("ls archive/*/log/0* | tail -n 1");
+    archive(&site, "bridged");
+    let bridged = newest_segment(&site);
+    assert_eq!(site.ok("mmapctl --endpoint $M2 get order"), "bridged");
+    site.nodes[2].kill();
+    archive(&site, "intact");
+    archive(&site, "corrupt");
+    let corrupt = newest_segment(&site);
+    kill_all(&mut site);
+
+    site.ok(&format!("rm {bridged}; : >{corrupt}"));
+    assert_has(
+        &site.ok("mmapd recover --dir 2/data"),
+        &["the survivor and the archive's later log"],
+    );
+    let refusal = site.run(&format!("{RECOVER} --dir 2/data")).expect_err("a refusal");
+    let (_, option) = refusal.split_once("to stop there, use ").expect(&refusal);
+    site.start(2, &format!("recover --majority-is-lost {option}"));
+    assert_eq!(site.ok("mmapctl get order"), "intact");
+    assert_has(&finding(&site, "mmapctl", "access-restored").observed, &["incomplete"]);
+}
+
+#[test]
+fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
+    let mut site = Site::new().bootstrap(1, "");
+    enable_backups(&site, "");
+    archive(&site, "first");
+    let time = site.ok("date +%s.%N");
+    let mistake = archive(&site, "mistake");
+    kill_all(&mut site);
+    site.start(0, "recover --majority-is-lost");
+    site.ok("mmapctl backups now");
+
+    let advice = wait("the advice", || {
+        site.run(&format!("mmapctl undo {mistake}")).err().filter(|it| it.contains("predecessor"))
+    });
+    site.ok(advice.lines().last().expect("a command"));
+    assert_eq!(site.ok("mmapctl get order"), "first");
+    archive(&site, "successor");
+    for url in ["archive", "archive/$(mmapctl cluster id)"] {
+        assert_has(
+            &site.ok(&format!("mmapctl history order --from {url}")),
+            &["mistake", "successor"],
+        );
+    }
+    site.ok(&format!("mmapctl revert order --from archive --at @{time}"));
+    assert_eq!(site.ok("mmapctl get order"), "first");
+    site.fails("mmapd restore archive --dir copy", "--from URL");
+    site.fails("mmapd restore s3://bucket/prefix --dir copy", "--from URL");
+
+    // The result replaces both clusters, so it is the only latest one.
+    kill_all(&mut site);
+    site.fails(&format!("{RECOVER} --dir 0/data --revision {mistake}"), "already recovered");
+    site.ok("mv 0/data/tls saved; rm -r 0");
+    site.start(
+        0,
+        &format!(
+            "recover --majority-is-lost --from ../archive --ca-dir ../saved --revision {mistake}"
+        ),
+    );
+    assert_eq!(site.ok("mmapctl get order"), "mistake");
+    archive(&site, "third");
+    assert_has(
+        &site.ok("mmapd restore --from archive --dir copy; mmapd export --dir copy"),
+        &["third"],
+    );
+}
