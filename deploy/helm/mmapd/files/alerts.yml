@@ -294,7 +294,7 @@ groups:
           description: Recent writes may not be restorable. `mmapctl backups` shows the cause.
           runbook: docs/runbook.md#mmapdbackupfailing
 
-      # An incident lasts for a day, or until it is acknowledged.
+      # An incident lasts until it is acknowledged. `restored` and `restore-points-lost` also end after a day.
       - alert: MmapdIncident
         expr: max by (cluster, name) (mmapd_incident{job="mmapd"}) == 1
         labels: {severity: ticket}
