@@ -441,7 +441,7 @@ class Nodes:
         return lines
 
     def run(self, command):
-        if re.match(r"mmapd (init |join |recover .*--majority-is-lost)", command) and "--no-start" not in command:
+        if re.match(r"mmapd (init |join |recover .*--(majority-is-lost|rehearse))", command) and "--no-start" not in command:
             return self.set_up(command)
         arguments = server(command)
         if arguments:

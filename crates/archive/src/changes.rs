@@ -37,7 +37,11 @@ impl Archive<'_> {
     ) -> Result<Replayed, Error> {
         if let Some(predecessor) = self.predecessor_at(from)? {
             if to.is_none() {
-                self.warn("the cluster was restored after that point, and the changes since the restore are not included".into());
+                self.warn(
+                    "the cluster was restored after that point, and the changes since \
+                     the restore are not included"
+                        .into(),
+                );
             }
             return predecessor.changes(file, range, from, to, visit);
         }
@@ -71,7 +75,11 @@ impl Archive<'_> {
             }
             let url = predecessor.url();
             self.warn(match replayed {
-                Ok(Replayed { to, .. }) => format!("the changes up to {to} are those of the predecessor {url}, including any that a recovery has discarded"),
+                Ok(Replayed { to, .. }) => format!(
+                    "the changes up to {to} are those of the predecessor {url}, \
+                     including any that a recovery has discarded; those before its successor's \
+                     first full backup are missing"
+                ),
                 Err(error) => format!("cannot read the predecessor {url}: {error}"),
             });
         }

@@ -116,6 +116,12 @@ pub(crate) fn location(url: &str) -> PathBuf {
     local_path(url).and_then(resolve).unwrap_or_else(|| url.into())
 }
 
+/// A form of `url` that means the same in any working directory.
+pub(crate) fn absolute_url(url: &str) -> String {
+    let is_relative = local_path(url).is_some_and(|path| !path.starts_with('/'));
+    if is_relative { location(url).display().to_string() } else { url.into() }
+}
+
 fn directory(text: &str) -> Result<PathBuf, Fault> {
     let invalid = || Fault::Config("the archive's directory is not a valid path".into());
     let path = resolve(text).ok_or_else(invalid)?;

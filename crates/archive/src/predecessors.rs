@@ -9,8 +9,14 @@ use archiver::Fault;
 use archiver::layout::Manifest;
 
 impl Archive<'_> {
-    /// A predecessor's archive, if `target` is from before this cluster began.
+    /// The predecessor's archive that has `target`, if that is from before this cluster began.
     pub fn predecessor_at(&self, target: Target) -> Result<Option<Self>, Error> {
+        let Some(nearest) = self.step_towards(target)? else { return Ok(None) };
+        Ok(Some(nearest.predecessor_at(target)?.unwrap_or(nearest)))
+    }
+
+    /// The nearest predecessor's archive, if `target` is from before this cluster began.
+    pub(crate) fn step_towards(&self, target: Target) -> Result<Option<Self>, Error> {
         let first = self.first_entry();
         let is_earlier = match target {
             Target::Latest => false,
@@ -23,8 +29,7 @@ impl Archive<'_> {
         };
         match (is_earlier.then(|| self.predecessor()).transpose()?.flatten(), target) {
             (Some((_, last)), Target::Revision(index)) if index > last => Ok(None),
-            (Some((archive, _)), _) => Ok(Some(archive.predecessor_at(target)?.unwrap_or(archive))),
-            (None, _) => Ok(None),
+            (found, _) => Ok(found.map(|(archive, _)| archive)),
         }
     }
 

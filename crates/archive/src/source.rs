@@ -52,6 +52,8 @@ pub(crate) struct Source<'a> {
     pub(crate) bucket: Bucket,
     pub(crate) report: Report<'a>,
     pub(crate) budget: Budget,
+    /// Suppresses warnings about a point that the user has not asked for.
+    pub(crate) is_quiet: Cell<bool>,
     has_succeeded: Cell<bool>,
     /// Outlasts an operation that gave up, so that its fallbacks do not each wait again.
     failing_since: Cell<Option<Instant>>,
@@ -64,6 +66,7 @@ impl<'a> Source<'a> {
             bucket,
             report,
             budget: Budget::MAX,
+            is_quiet: Cell::new(false),
             has_succeeded: Cell::new(false),
             failing_since: Cell::new(None),
             noticed_at: Cell::new(None),
@@ -71,7 +74,9 @@ impl<'a> Source<'a> {
     }
 
     pub(crate) fn warn(&self, text: impl Into<String>) {
-        (self.report)(Progress::Warning(text.into()));
+        if !self.is_quiet.get() {
+            (self.report)(Progress::Warning(text.into()));
+        }
     }
 
     /// See [`Bucket::archives`].

@@ -84,7 +84,9 @@ impl std::fmt::Display for Rival {
         let what = match self.kinship {
             Kinship::Successor => "has replaced this one",
             Kinship::Sibling => "was recovered from the same cluster as this one",
-            Kinship::Predecessor => "has writes that its recovery as this cluster lacks",
+            Kinship::Predecessor => {
+                "has archived log entries that this cluster, its successor, lacks"
+            }
         };
         write!(f, "cluster {} {what}", self.cluster)
     }

@@ -49,7 +49,7 @@ pub(crate) async fn record_restore(context: RequestContext) {
 pub(crate) fn count(access: &RestoredAccess) -> String {
     let known = access.changes.len();
     if access.is_incomplete {
-        format!("{known}, but {}", RestoredAccess::INCOMPLETE)
+        format!("{known} known; {}", RestoredAccess::INCOMPLETE)
     } else {
         known.to_string()
     }

@@ -188,7 +188,10 @@ fn an_old_majority_that_returns_beside_the_successor_serves_no_clients() {
         let reply = pods.ask_as(TOKEN, 2, method, &format!("/v1/keys/k{query}"), "");
         assert_eq!(reply.expect("a response").status, 503);
     }
-    pods.ctl(2, &["backup", "--stale", "saved"], 0);
+    wait("a backup", || {
+        pods.ask_as(TOKEN, 2, "GET", "/v1/backup?consistency=stale", "")
+            .filter(|it| it.status == 200)
+    });
     pods.wipe(&[1]);
     pods.spawn(&[1]);
     pods.put(2, "resumed");

@@ -89,11 +89,14 @@ fn a_survivor_bridges_a_gap_and_the_recovery_can_stop_before_a_corrupt_segment()
 fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
     let mut site = Site::new().bootstrap(1, "");
     enable_backups(&site, "");
+    site.ok("mmapctl token create contractor --role root");
     archive(&site, "first");
     let time = site.ok("date +%s.%N");
     let mistake = archive(&site, "mistake");
+    site.ok("mmapctl token revoke contractor");
+    archive(&site, "discarded");
     kill_all(&mut site);
-    site.start(0, "recover --majority-is-lost");
+    site.start(0, &format!("recover --majority-is-lost --revision {mistake}"));
     site.ok("mmapctl backups now");
 
     let advice = wait("the advice", || {
@@ -124,6 +127,8 @@ fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
         ),
     );
     assert_eq!(site.ok("mmapctl get order"), "mistake");
+    // Only the first cluster has the revocation.
+    assert_has(&site.output(0), &[r#"token "contractor" works again"#]);
     archive(&site, "third");
     assert_has(
         &site.ok("mmapd restore --from archive --dir copy; mmapd export --dir copy"),

@@ -39,8 +39,13 @@ fn a_growing_archive_refuses_a_recovery_but_not_a_rehearsal() {
             }
         });
         // If a slow machine uploads nothing in a window, the reachable member refuses instead.
-        for (option, words) in [("", "--archive-is-catching-up"), ("--new-ca", "will be lost")] {
-            let command = format!("{RECOVER} {options} {option}");
+        site.ok("mmapd restore --from archive --dir restored");
+        for (options, words) in [
+            (options, "--archive-is-catching-up"),
+            ("--dir restored --advertise $M1", "is still growing"),
+            (&format!("{options} --new-ca"), "will be lost"),
+        ] {
+            let command = format!("{RECOVER} {options}");
             wait(words, || {
                 site.run(&command).expect_err("a refusal").contains(words).then_some(())
             });
@@ -98,7 +103,7 @@ fn siblings_and_their_returning_predecessor_all_fail_health() {
 
     site.restart(0);
     reports(&site, &old, "has replaced this one");
-    reports(&site, &first, "has writes that its recovery as this cluster lacks");
+    reports(&site, &first, "has archived log entries that this cluster, its successor, lacks");
     site.ok(&format!("{old} put order served"));
 }
 

@@ -106,7 +106,7 @@ fn no_seed_breaks_a_promise_of_the_archive() {
 fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
     for (seed, situation) in [
         (1_001_042, "clear text beside encrypted objects"),
-        (1_002_186, "logs dropped before their upload"),
+        (1_002_194, "logs dropped before their upload"),
         (1_002_183, "loss events for dropped logs"),
     ] {
         let report = run(Plan::with_archive(seed)).archive;

@@ -4,7 +4,7 @@
 //! or production's bucket if the archive is a copy.
 
 use super::{Inputs, Plan};
-use crate::destination::{local_path, location};
+use crate::destination::{absolute_url, location};
 use crate::error::Error;
 use crate::going_back::inherited_recipients;
 use archiver::{Record, Target};
@@ -24,11 +24,7 @@ pub(super) struct SourceUrl {
 
 impl SourceUrl {
     pub(super) fn new(url: &str, settings: &Backup) -> Self {
-        let url = normalized(url);
-        // Other nodes have other working directories.
-        let is_relative = local_path(url).is_some_and(|path| !path.starts_with('/'));
-        let url = if is_relative { location(url).display().to_string() } else { url.into() };
-        Self { url, access: access_of(settings) }
+        Self { url: normalized(&absolute_url(url.trim())).into(), access: access_of(settings) }
     }
 }
 
@@ -115,7 +111,7 @@ pub(super) fn inherit(plan: &Plan<'_>, newest: &View) -> Result<InheritedBackups
         });
     }
     let mut stored = known_settings(config, newest)?;
-    let given = plan.archive.as_ref().and_then(|it| it.given.as_ref());
+    let given = plan.witness().and_then(|it| it.given.as_ref());
     if is_rehearsal {
         // An empty stored URL also overrides the config files.
         stored.insert(URL.into(), String::new());

@@ -27,7 +27,7 @@ pub struct FoundArchive<'a> {
     pub(super) inventory: Inventory,
     /// Set for [`ArchiveUrl::Given`].
     pub(super) given: Option<SourceUrl>,
-    listed_at: Instant,
+    pub(super) listed_at: Instant,
 }
 
 impl fmt::Debug for FoundArchive<'_> {
@@ -133,11 +133,14 @@ fn select<'a>(
 ) -> Result<Option<Archive<'a>>, PlanError> {
     let Some(cluster) = cluster else { return Ok(archives.into_latest(name)?) };
     let id = format!("{cluster:032x}");
-    match successors(&archives.summaries, &id).first().map(|it| it.cluster.clone()) {
+    let next = successors(&archives.summaries, &id).into_iter().max_by_key(|it| it.last);
+    let own = archives.summaries.iter().find(|it| it.cluster == id);
+    let has_continued = next.zip(own).is_some_and(|(next, own)| !next.supersedes(own));
+    match next.map(|it| it.cluster.clone()) {
         None => Ok(archives.into_cluster(&id)),
         Some(next) => {
             let url = archives.into_cluster(&next).map_or(next, |it| it.url().into());
-            Err(PlanError::Successor { cluster, url })
+            Err(PlanError::Successor { cluster, url, has_continued })
         }
     }
 }

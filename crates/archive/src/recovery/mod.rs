@@ -16,9 +16,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::going_back::{LaterAccounts, restore_newest};
+use crate::going_back::LaterAccounts;
 use crate::replay::{Point, Target};
-use crate::source::Report;
+use crate::source::{Progress, Report};
 use archiver::Fault;
 pub use archiver::witness::Growth;
 pub use destination::backup_settings;
@@ -65,7 +65,12 @@ pub enum PlanError {
     #[error("cannot use the archive: {0}")]
     Archive(#[from] Error),
     #[error("cluster {cluster:032x} already has a successor, whose archive is {url}")]
-    Successor { cluster: u128, url: String },
+    Successor {
+        cluster: u128,
+        url: String,
+        /// The cluster has archived entries that its successor lacks.
+        has_continued: bool,
+    },
     #[error(
         "the cluster has two histories at revision {0}, because a copy of its disks has run, or a \
          majority of them was rolled back"
@@ -85,6 +90,8 @@ pub struct Plan<'a> {
     /// Which one has the newest entry.
     pub source: RecoverySource,
     pub archive: Option<FoundArchive<'a>>,
+    /// If the survivor is the result of a restore, the original's archive. It is only watched.
+    pub original: Option<FoundArchive<'a>>,
     /// The newest point that can be recovered. A survivor's time may be unknown, and is 0 then.
     pub latest: Point,
     /// The survivor's last usable entry, and those that the archive's log adds to it.
@@ -106,7 +113,6 @@ pub struct Filled<T> {
 struct Legacy<T> {
     cluster: u128,
     ancestors: Vec<Ancestor>,
-    accounts: LaterAccounts,
     backups: InheritedBackups,
     interval: Duration,
     inspected: T,
@@ -114,7 +120,27 @@ struct Legacy<T> {
 
 /// Chooses the source of a recovery.
 pub fn plan<'a>(inputs: Inputs<'a>, report: Report<'a>) -> Result<Plan<'a>, PlanError> {
-    Plan::new(inputs, find::find(inputs, report)?)
+    let note = inputs.survivor.and_then(|it| it.restore_note.as_ref());
+    let Some(note) = note.filter(|it| !it.details.is_recovery && !inputs.config.cluster.automatic)
+    else {
+        return Plan::new(inputs, find::find(inputs, report)?);
+    };
+    let find = |url| {
+        find::find(Inputs { survivor: None, cluster: Some(note.source), url, ..inputs }, report)
+    };
+    let original = match (inputs.url, &note.details.archive_url) {
+        (ArchiveUrl::Given(_), _) => find(inputs.url)?,
+        (ArchiveUrl::Stored, Some(url)) => {
+            let warn = |error: &PlanError| {
+                report(Progress::Warning(format!("the original cluster is not watched: {error}")))
+            };
+            let found = find(ArchiveUrl::Given(url)).inspect_err(warn).unwrap_or_default();
+            // Only `--from` continues backups there.
+            found.map(|it| FoundArchive { given: None, ..it })
+        }
+        (ArchiveUrl::Stored | ArchiveUrl::Ignored, _) => None,
+    };
+    Ok(Plan { original, ..Plan::new(inputs, None)? })
 }
 
 impl Plan<'_> {
@@ -126,11 +152,19 @@ impl Plan<'_> {
     ) -> Result<Filled<T>, Error> {
         let Inputs { config, target, .. } = self.inputs;
         let goes_back = target != Target::Latest;
-        let newest = if goes_back { self.newest_legacy(draft, &inspect)? } else { None };
+        let mut later = LaterAccounts::default();
+        let mut newest = None;
+        if let Some(found) = self.archive.as_ref().filter(|_| goes_back) {
+            later.add_predecessors(&found.archive, target, draft)?;
+            let state = self.newest_state(found, draft)?;
+            later.add(state.as_ref().map(|(_, view)| view), self.last_entry())?;
+            newest =
+                state.map(|(cluster, view)| self.legacy(cluster, &view, &inspect)).transpose()?;
+        }
         let point = self.restore(draft, target)?;
         self.check_time(point)?;
         let view = draft.view()?;
-        let Legacy { cluster, ancestors, accounts, backups, interval, inspected } = match newest {
+        let Legacy { cluster, ancestors, backups, interval, inspected } = match newest {
             Some(newest) => newest,
             None => self.legacy(draft.source, &view, &inspect)?,
         };
@@ -141,11 +175,19 @@ impl Plan<'_> {
         draft.details.recover_setting =
             config.cluster.automatic.then(|| config.cluster.recover.clone());
         if goes_back {
-            draft.details.access = accounts.undone_by(&view)?;
+            draft.details.access = later.undone_by(&view)?;
         } else if let Some(note) = self.restore_note() {
             draft.details.access = note.details.access.clone();
+            draft.original = Some((note.source, note.revision));
+            draft.point_ms = note.point_ms;
         }
         Ok(Filled { point, cluster, interval, inspected })
+    }
+
+    /// The archive to which the old cluster would upload if it were running.
+    #[must_use]
+    pub fn witness(&self) -> Option<&FoundArchive<'_>> {
+        self.archive.as_ref().or(self.original.as_ref())
     }
 
     /// Set if the survivor is the unused result of a restore.
@@ -159,21 +201,19 @@ impl Plan<'_> {
         self.archive.as_ref().map_or(0, FoundArchive::last_entry).max(self.latest.index)
     }
 
-    /// Overwrites `draft`. `None` if nothing after the target can be read.
-    fn newest_legacy<T>(
+    /// The cluster's ID and its newest readable state. It overwrites `draft`.
+    fn newest_state(
         &self,
+        found: &FoundArchive<'_>,
         draft: &mut Draft,
-        inspect: &impl Fn(&View) -> T,
-    ) -> Result<Option<Legacy<T>>, Error> {
+    ) -> Result<Option<(u128, View)>, Error> {
         if self.source == RecoverySource::Archive
-            && let Some(view) = restore_newest(draft, |draft, target| self.restore(draft, target))?
+            && let Some(view) =
+                found.archive.restore_newest(draft, |draft, target| self.restore(draft, target))?
         {
-            return self.legacy(draft.source, &view, inspect).map(Some);
+            return Ok(Some((draft.source, view)));
         }
-        self.inputs
-            .survivor
-            .map(|it| self.legacy(it.identity.cluster, &it.view, inspect))
-            .transpose()
+        Ok(self.inputs.survivor.map(|it| (it.identity.cluster, it.view.clone())))
     }
 
     fn legacy<T>(
@@ -185,7 +225,6 @@ impl Plan<'_> {
         Ok(Legacy {
             cluster,
             ancestors: self.ancestors(cluster, view.ancestors()?),
-            accounts: LaterAccounts::of(view, self.last_entry())?,
             backups: destination::inherit(self, view)?,
             interval: backup_settings(self.inputs.config, view)?.interval,
             inspected: inspect(view),
@@ -202,6 +241,7 @@ impl Plan<'_> {
         let replaced_ms = Some(now_ms.max(archived_ms));
         // The recovery of a restored directory replaces the original.
         let archived = self.restore_note().and_then(|note| note.details.archived);
+        let archived = self.original.as_ref().map(FoundArchive::last_entry).or(archived);
         if let Some((original, index)) = older.first_mut().zip(archived) {
             *original = Ancestor { index, replaced_ms, ..*original };
         }

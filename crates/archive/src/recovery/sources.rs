@@ -49,7 +49,7 @@ impl<'a> Plan<'a> {
             })?;
         let is_survivor = bridge.as_ref().is_some_and(|it| *it.start() == latest.index);
         let source = if is_survivor { RecoverySource::Survivor } else { RecoverySource::Archive };
-        Ok(Self { inputs, source, archive, latest, bridge })
+        Ok(Self { inputs, source, archive, original: None, latest, bridge })
     }
 
     pub(super) fn restore(&self, draft: &mut Draft, target: Target) -> Result<Point, Error> {

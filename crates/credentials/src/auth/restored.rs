@@ -1,5 +1,7 @@
 //! The access that returns when a cluster goes back to an earlier point.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Account, Accounts, Kind, Permission, ROOT, Right, Verb, cover_together};
@@ -29,9 +31,17 @@ impl RestoredAccess {
     pub const INCOMPLETE: &str =
         "the list is incomplete, so review all tokens, users, roles and bindings";
 
-    /// Compares the `restored` accounts with the `newest` ones. The commands work in their order.
+    /// Compares the `restored` accounts with each of the `later` ones. The commands work in their order.
     #[must_use]
-    pub fn between(restored: &Accounts, newest: &Accounts, now_ms: u64) -> Self {
+    pub fn between(restored: &Accounts, later: &[Accounts], now_ms: u64) -> Self {
+        let mut changes: Vec<_> =
+            later.iter().flat_map(|it| Self::compare(restored, it, now_ms).changes).collect();
+        let mut seen = BTreeSet::new();
+        changes.retain(|it| seen.insert(it.what.clone()));
+        Self { changes, is_incomplete: false }
+    }
+
+    fn compare(restored: &Accounts, newest: &Accounts, now_ms: u64) -> Self {
         let mut found = Self::default();
         if (newest.enabled || newest.required) && !(restored.enabled || restored.required) {
             let what = "the cluster no longer stores that clients must authenticate".into();
@@ -91,13 +101,8 @@ impl RestoredAccess {
         serde_json::to_vec(self).expect("plain data")
     }
 
-    /// `action` is the subcommand with its options.
     fn add(&mut self, kind: Kind, name: &str, predicate: &str, action: Option<&str>) {
-        let group = if matches!(kind, Kind::Issuer | Kind::Binding) { "auth " } else { "" };
-        let separator = if name.starts_with('-') { " -- " } else { " " };
-        let command = action.map(|action| {
-            format!("mmapctl {group}{} {action}{separator}{}", kind.as_str(), shell_word(name))
-        });
+        let command = action.map(|action| command(kind, name, action));
         let what = format!("{} {predicate}", kind.describe(name));
         self.changes.push(UndoneChange { what, command });
     }
@@ -189,14 +194,42 @@ impl RestoredAccess {
     fn compare_right(&mut self, role: &str, Right { verbs, range }: &Right, later: &[Right]) {
         let is_revoked =
             |verb: &Verb| !cover_together(later, &Permission::new(*verb, range.clone()));
-        let revoked: Vec<_> = verbs.iter().copied().filter(is_revoked).map(Verb::as_str).collect();
-        if !revoked.is_empty() {
-            let verbs = revoked.join(",");
-            let (keys, option) = describe_range(range);
-            let action = option.map(|option| format!("revoke --verbs={verbs} {option}"));
-            self.add(Kind::Role, role, &format!("allows {verbs}{keys} again"), action.as_deref());
+        let revoked: Vec<_> = verbs.iter().copied().filter(is_revoked).collect();
+        if revoked.is_empty() {
+            return;
         }
+        let list = |verbs: &[Verb]| {
+            verbs
+                .iter()
+                .filter(|it| revoked.contains(it))
+                .map(|it| it.as_str())
+                .collect::<Vec<_>>()
+                .join(",")
+        };
+        let change = |action: &str, verbs: &[Verb], range: &KeyRange| {
+            let action = format!("{action} --verbs={} {}", list(verbs), describe_range(range).1?);
+            Some(command(Kind::Role, role, &action))
+        };
+        // A permission that was only narrowed keeps its remainder.
+        let kept =
+            later.iter().filter(|it| it.range.overlaps(range) && !list(&it.verbs).is_empty());
+        let grants = kept.map(|it| change("grant", &it.verbs, &it.range.common(range)));
+        let commands: Option<Vec<_>> = grants.chain([change("revoke", verbs, range)]).collect();
+        let what = format!(
+            "{} allows {}{} again",
+            Kind::Role.describe(role),
+            list(verbs),
+            describe_range(range).0
+        );
+        self.changes.push(UndoneChange { what, command: commands.map(|all| all.join(" && ")) });
     }
+}
+
+/// `action` is the subcommand with its options.
+fn command(kind: Kind, name: &str, action: &str) -> String {
+    let group = if matches!(kind, Kind::Issuer | Kind::Binding) { "auth " } else { "" };
+    let separator = if name.starts_with('-') { " -- " } else { " " };
+    format!("mmapctl {group}{} {action}{separator}{}", kind.as_str(), shell_word(name))
 }
 
 /// The range in words, and as an option of `mmapctl role revoke` if it can be typed.
@@ -210,9 +243,14 @@ fn describe_range(range: &KeyRange) -> (String, Option<String>) {
     } else if *range == KeyRange::prefix(&range.start) {
         (format!(" on the prefix {text:?}"), start.map(|prefix| format!("--prefix={prefix}")))
     } else {
+        let until = range
+            .end
+            .as_deref()
+            .map(|end| format!(" to {:?}", String::from_utf8_lossy(end)))
+            .unwrap_or_default();
         let ends = start.zip(range.end.as_deref().and_then(printable_shell_word));
         (
-            format!(" on keys from {text:?}"),
+            format!(" on keys from {text:?}{until}"),
             ends.map(|(start, end)| format!("--range {start} {end}")),
         )
     }
@@ -239,7 +277,8 @@ mod tests {
 
     #[test]
     fn everything_that_was_removed_is_named_unless_it_has_expired() {
-        let found = RestoredAccess::between(&example(), &Accounts::default(), 10);
+        let found =
+            RestoredAccess::between(&example(), &[Accounts::default(), Accounts::default()], 10);
         let commands: Vec<_> = found.changes.into_iter().filter_map(|it| it.command).collect();
         let expected = [
             "mmapctl token revoke -- '-a b'",
@@ -253,13 +292,24 @@ mod tests {
     }
 
     #[test]
+    fn the_remedy_for_a_narrowed_permission_keeps_its_remainder() {
+        let restored = example();
+        let mut newest = restored.clone();
+        newest.role("r").unwrap().rights[1].range = KeyRange::key(b"x/y");
+        let [change] =
+            RestoredAccess::between(&restored, &[newest], 10).changes.try_into().unwrap();
+        let expected = "mmapctl role grant --verbs=read --exact=x/y r && mmapctl role revoke --verbs=read --prefix=x/ r";
+        assert_eq!(change.command.unwrap(), expected);
+    }
+
+    #[test]
     fn later_grants_are_no_incident() {
         let restored = example();
         let mut newest = restored.clone();
         newest.add_token("new").unwrap();
         newest.role("r").unwrap().rights = vec![Right::everything()];
         newest.bindings.get_mut("b").unwrap().roles.insert("r".into());
-        assert_eq!(RestoredAccess::between(&restored, &newest, 10), RestoredAccess::default());
+        assert_eq!(RestoredAccess::between(&restored, &[newest], 10), RestoredAccess::default());
     }
 
     #[test]

@@ -49,3 +49,26 @@ async fn give_turns(mut arrivals: mpsc::UnboundedReceiver<oneshot::Sender<()>>) 
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_newest_handshakes_go_first_and_other_tasks_run_in_between() {
+        let (sender, arrivals) = mpsc::unbounded_channel();
+        let mut turns = Vec::new();
+        for _ in 0..3 * PER_THREAD {
+            let (arrival, turn) = oneshot::channel();
+            sender.send(arrival).unwrap();
+            turns.push(turn);
+        }
+        let mut giving = std::pin::pin!(give_turns(arrivals));
+        for round in (0..3).rev() {
+            assert!(futures_util::FutureExt::now_or_never(&mut giving).is_none());
+            let given: Vec<_> =
+                (0..turns.len()).filter(|at| turns[*at].try_recv().is_ok()).collect();
+            assert_eq!(given, Vec::from_iter(round * PER_THREAD..(round + 1) * PER_THREAD));
+        }
+    }
+}

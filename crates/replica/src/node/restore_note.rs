@@ -34,6 +34,7 @@ pub struct RestoreNote {
 pub struct RestoreDetails {
     /// The source's last archived entry, if the data came from its archive.
     pub archived: Option<u64>,
+    pub archive_url: Option<String>,
     pub access: RestoredAccess,
     /// Only a recovery reports `access` as an incident.
     pub is_recovery: bool,

@@ -71,7 +71,7 @@ pub(super) const REJECTED: &[(&str, &str, &str)] = &[
     (
         "--force-new-cluster",
         "false",
-        "save the settings with `--print-config`, and run `mmapd recover --config FILE`",
+        "replace it with `--print-config >FILE`, then run `mmapd recover --config FILE`",
     ),
     ("--proxy", "off", "connect clients to the members"),
 ];

@@ -102,6 +102,12 @@ impl<'a> Machine<'a> {
 
     fn hand_configured(args: &RecoverArgs) -> Result<Self, Fatal> {
         let Loaded { config, credentials, .. } = load(&own_sources(args))?;
+        if config.cluster.automatic && args.rehearse {
+            return Err(conflict(
+                "a rehearsal must not contact the listed nodes; pass a --config with only \
+                 cluster.name, the [backup] section, and the copy's own paths and port",
+            ));
+        }
         if config.cluster.automatic {
             return Err(conflict(
                 "this node has cluster.automatic, so recover it with the setting cluster.recover; \

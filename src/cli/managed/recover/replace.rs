@@ -148,10 +148,10 @@ impl Recovery<'_> {
         Ok(filled?)
     }
 
-    /// Fails if the old cluster keeps uploading.
+    /// Whether there is more to recover. Fails if the old cluster keeps uploading.
     fn has_archive_grown(&self, filled: &Filled<Members>) -> Result<bool, Fatal> {
         let is_exempt = self.args.rehearse || self.args.archive_is_catching_up;
-        let Some(found) = self.plan.archive.as_ref().filter(|_| !is_exempt) else {
+        let Some(found) = self.plan.witness().filter(|_| !is_exempt) else {
             return Ok(false);
         };
         ctl::show::aside("watching the archive for uploads of the old cluster");
@@ -168,7 +168,7 @@ impl Recovery<'_> {
             }
             print_warnings(&[format!("{cause}; its later writes will be lost")]);
         }
-        Ok(growth != Growth::None)
+        Ok(growth != Growth::None && self.plan.archive.is_some())
     }
 
     /// The members are asked again, because the archive may name others, and a restore takes long
@@ -178,7 +178,9 @@ impl Recovery<'_> {
         Filled { cluster, point, inspected: members, .. }: Filled<Members>,
     ) -> Result<Option<Box<Inherited>>, Fatal> {
         let is_rehearsal = self.args.rehearse;
-        if !is_rehearsal {
+        if is_rehearsal {
+            self.check_own_address(&members)?;
+        } else {
             let states = self.check_members(cluster, &members)?;
             if self.plan.inputs.survivor.is_none() {
                 states.iter().try_for_each(|it| report::row("member", it))?;
@@ -202,6 +204,19 @@ impl Recovery<'_> {
         Journal::Begun { from, inherited: inherited.clone(), is_rehearsal }
             .write(&self.machine.config)?;
         Ok(inherited)
+    }
+
+    /// Without a new CA, nothing else would keep the copy's clients and members from the original.
+    fn check_own_address(&self, members: &Members) -> Result<(), Fatal> {
+        let url = &self.machine.config.node.advertise;
+        if self.machine.setup.is_none() && members.membership.addresses.values().any(|it| it == url)
+        {
+            return Err(conflict(format!(
+                "the copy would advertise {url}, which is a member's address; remove cluster.peers \
+                 from --config, and set another node.advertise"
+            )));
+        }
+        Ok(())
     }
 
     fn check_members(&self, cluster: u128, members: &Members) -> Result<Vec<String>, Fatal> {

@@ -7,7 +7,7 @@ use super::machine::Machine;
 use crate::cli::output::print;
 use crate::exit::{Exit, Fatal};
 use api::moment;
-use archive::recovery::{FoundArchive, Plan, PlanError, RecoverySource};
+use archive::recovery::{ArchiveUrl, FoundArchive, Plan, PlanError, RecoverySource};
 use archive::{Point, Target};
 use credentials::auth::RestoredAccess;
 use credentials::pki::Roster;
@@ -22,8 +22,17 @@ pub(super) fn row(label: &str, text: &str) -> Result<(), Fatal> {
 
 pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
     row("survivor", &plan.inputs.survivor.map_or_else(|| "none".into(), survivor))?;
-    let no_archive = || "none; if the cluster had continuous backups, pass --from URL".into();
-    row("archive", &plan.archive.as_ref().map_or_else(no_archive, archive))?;
+    let archive = match (&plan.archive, &plan.original) {
+        (Some(found), _) => archive(found),
+        (None, Some(original)) => {
+            format!("{}; it is the original's, and is only watched", archive(original))
+        }
+        (None, None) if plan.inputs.url == ArchiveUrl::Ignored => {
+            "none, because of --without-archive".into()
+        }
+        (None, None) => "none; if the cluster had continuous backups, pass --from URL".into(),
+    };
+    row("archive", &archive)?;
     let last = plan.latest.index;
     let restorable = plan.archive.as_ref().and_then(|it| it.latest).map(|it| it.index);
     let source = match (plan.inputs.target, plan.source) {
@@ -62,7 +71,7 @@ pub(super) fn rehearsal(is_managed: bool, has_key: bool) -> Result<(), Fatal> {
         }
         (false, _) => row(
             "warning",
-            "the copy uses the certificates and the address of --config, so keep clients away from it",
+            "the copy uses the certificates of --config, so keep clients away from it",
         ),
     }
 }
@@ -128,6 +137,10 @@ pub(super) fn explain(error: PlanError, has_survivor: bool) -> Fatal {
             "if the archive has moved, pass --from URL, and if it is lost, --without-archive"
         }
         PlanError::Archive(_) => "--from takes the backups' URL, which may end with a cluster's ID",
+        PlanError::Successor { has_continued: true, .. } => {
+            "both have continued since, and each may have writes that the other lacks. Move the \
+             unwanted archive elsewhere, where `mmapd restore` can still read it, and repeat this command"
+        }
         PlanError::Successor { .. } => {
             "join that cluster, or recover it in an empty directory with that URL as --from; \
              --revision and --at also reach this cluster's points. If it was only a test, move its \
@@ -155,6 +168,7 @@ pub(super) struct Recovered {
     pub(super) backup_url: String,
     /// The predecessor's URL, if backups have moved.
     pub(super) previous_url: Option<String>,
+    pub(super) has_earlier_accounts: bool,
     pub(super) enrolled: Option<Enrolled>,
 }
 
@@ -165,10 +179,15 @@ impl Recovered {
         old: Option<&Roster>,
         is_rehearsal: bool,
     ) -> Result<(), Fatal> {
-        let Self { cluster, keys, backup_url, previous_url, enrolled } = self;
+        let Self { cluster, keys, backup_url, previous_url, has_earlier_accounts, enrolled } = self;
         let url = &machine.config.node.advertise;
+        let accounts = if *has_earlier_accounts {
+            "are those of that point; if you have none of them, see \"The admin token is lost\" in docs/runbook.md"
+        } else {
+            "stay valid"
+        };
         let mut text = format!(
-            "Recovered {} as cluster {cluster}. Tokens and passwords stay valid.\n",
+            "Recovered {} as cluster {cluster}. Tokens and passwords {accounts}.\n",
             api::show_keys(*keys)
         );
         text += &match backup_url.as_str() {
@@ -182,6 +201,9 @@ impl Recovered {
             text += &format!(
                 "Before, they went to {previous}. Confirm or change that with `mmapctl backups enable URL`.\n"
             );
+        }
+        if is_rehearsal && enrolled.is_none() {
+            return print(&text);
         }
         let Some((setup, enrolled)) = machine.setup.as_ref().zip(enrolled.as_ref()) else {
             return print(&format!(

@@ -139,7 +139,7 @@ impl World {
                 windows.iter().all(|from| has_uploaded(*from, from + window)),
                 "a lost cluster was refused"
             );
-            if self.rng.below(4) > 0 {
+            if self.rng.below(2) == 0 {
                 return self.count("refused for a growing archive");
             }
             self.count("overrode a refusal");

@@ -91,6 +91,8 @@ pub struct Draft {
     identity: Identity,
     /// The cluster that was backed up.
     pub source: u128,
+    /// If `source` is itself an unused restore, the cluster and the entry that the event names.
+    pub original: Option<(u128, u64)>,
     /// By default, the new cluster is a copy of `source` at the restored entry.
     pub ancestors: Option<Vec<Ancestor>>,
     pub backups: InheritedBackups,
@@ -115,6 +117,7 @@ impl Draft {
             options,
             identity,
             source: 0,
+            original: None,
             ancestors: None,
             backups: InheritedBackups::default(),
             details: RestoreDetails::default(),
@@ -310,11 +313,12 @@ fn complete(
     beginning
         .make_log(&draft.disk, LogOptions { dir: dir.draft(DraftKind::Restore).log, ..log })?;
     if draft.source != 0 {
+        let (source, revision) = draft.original.unwrap_or((draft.source, reached.applied.index.0));
         let note = RestoreNote {
             incarnation: draft.identity.incarnation,
             author: author(draft, purpose).into(),
-            source: draft.source,
-            revision: reached.applied.index.0,
+            source,
+            revision,
             point_ms: draft.point_ms,
             details: draft.details.clone(),
         };

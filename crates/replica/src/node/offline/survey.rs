@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::restore::Draft;
 use super::{Files, absent, apply, members};
 use crate::node::restore_note::RestoreNote;
+use engine::data_dir::Marker;
 use engine::membership_of;
 use engine::recovery_source::SurvivorEnd;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
@@ -39,7 +40,7 @@ pub struct Survey {
     pub changed_ms: u64,
     /// The state after `last`.
     pub view: View,
-    /// Set if the data was restored, and no node has served it since.
+    /// Set if the data was restored, and no node has started with it since.
     pub restore_note: Option<RestoreNote>,
     checkpoint: DbState,
     /// Empty if it is older than the checkpoint's snapshot.
@@ -76,6 +77,10 @@ impl Files {
         let certain = committed_members(&log, &checkpoint, configured, committed.index);
         let voters = voters_of([membership.clone(), certain]);
         let view = View::new(db.published().snapshot());
+        // A note outlasts the first start until the feature version has its event.
+        let note =
+            RestoreNote::load(&*self.disk, &self.db, identity.incarnation).unwrap_or_default();
+        let is_unused = last == log.base && !self.disk.exists(&Marker::Started.path(&self.db))?;
         Ok(Survey {
             identity,
             last,
@@ -86,8 +91,7 @@ impl Files {
             voters,
             changed_ms: view.newest_stamp_ms(db.state().revision).unwrap_or(0),
             view,
-            restore_note: RestoreNote::load(&*self.disk, &self.db, identity.incarnation)
-                .unwrap_or_default(),
+            restore_note: note.filter(|_| is_unused),
             checkpoint,
             log,
             options,
