@@ -63,14 +63,15 @@ fn going_back_names_the_returning_access_with_commands_that_revoke_it() {
 fn a_survivor_bridges_a_gap_and_the_recovery_can_stop_before_a_corrupt_segment() {
     let mut site = three_machines();
     enable_backups(&site, "");
-    let newest_segment = |site: &Site| site.ok("ls archive/*/log/0* | tail -n 1");
-    archive(&site, "bridged");
-    let bridged = newest_segment(&site);
+    let segment_of = |site: &Site, value: &str| {
+        let revision = archive(site, value);
+        site.ok(&format!("ls archive/*/log/0* | awk -F- '$2 >= {revision} {{ print; exit }}'"))
+    };
+    let bridged = segment_of(&site, "bridged");
     assert_eq!(site.ok("mmapctl --endpoint $M2 get order"), "bridged");
     site.nodes[2].kill();
     archive(&site, "intact");
-    archive(&site, "corrupt");
-    let corrupt = newest_segment(&site);
+    let corrupt = segment_of(&site, "corrupt");
     kill_all(&mut site);
 
     site.ok(&format!("rm {bridged}; : >{corrupt}"));

@@ -28,32 +28,47 @@ fn mmapctl(site: &Site, machine: usize) -> String {
 #[test]
 fn a_growing_archive_refuses_a_recovery_but_not_a_rehearsal() {
     let mut site = production();
-    let options = "--dir 1/data --advertise $M1 --from archive";
-    let rehearse = format!("mmapd recover --rehearse --no-start {options}");
+    kill_all(&mut site);
+    // The node no longer responds at its advertised address.
+    site.start(0, &format!("--config data/mmapd.toml --listen {}", site.places[3].1));
+    let put = mmapctl(&site, 0).replace("$M0", "$M3") + " put load 1";
     std::thread::scope(|scope| {
         let (_running, stop) = channel::<()>();
         let site = &site;
         scope.spawn(move || {
             while stop.try_recv() == Err(TryRecvError::Empty) {
-                site.ok("mmapctl put load 1");
+                site.ok(&put);
             }
         });
-        // If a slow machine uploads nothing in a window, the reachable member refuses instead.
-        site.ok("mmapd restore --from archive --dir restored");
-        for (options, words) in [
-            (options, "--archive-is-catching-up"),
-            ("--dir restored --advertise $M1", "is still growing"),
-            (&format!("{options} --new-ca"), "will be lost"),
+        let run = |line: String| site.run(&format!("rm -rf new; {line}"));
+        let recover = format!("{RECOVER} --dir new --advertise $M1");
+        // A slow machine may upload nothing in a window.
+        for line in [
+            format!("{recover} --from archive"),
+            format!("mmapd restore --from archive --dir new; {recover}"),
         ] {
-            let command = format!("{RECOVER} {options}");
-            wait(words, || {
-                site.run(&command).expect_err("a refusal").contains(words).then_some(())
-            });
+            assert_has(
+                &wait("a refusal", || run(line.clone()).err()),
+                &["--archive-is-catching-up"],
+            );
         }
-        site.fails(&format!("{RECOVER} {options} --archive-is-catching-up"), "does not tell");
-        site.ok("mkdir other; cp saved/node.key other/ca.key");
-        site.fails(&format!("{rehearse} --ca-dir other"), "belongs to another cluster");
+        let with =
+            |option: &str| run(format!("{recover} --from archive {option} 2>&1")).expect(option);
+        wait("the warning", || with("--new-ca").contains("will be lost").then_some(()));
+        with("--archive-is-catching-up");
+        with("--rehearse");
     });
+}
+
+#[test]
+fn a_rehearsal_checks_the_saved_ca_and_leaves_the_running_cluster_alone() {
+    let mut site = production();
+    let options = "--dir 1/data --advertise $M1 --from archive";
+    site.ok("mkdir other; cp saved/node.key other/ca.key");
+    site.fails(
+        &format!("{RECOVER} {options} --rehearse --ca-dir other"),
+        "belongs to another cluster",
+    );
 
     site.ok(r#"printf '[backup]\nurl = "%s/archive"' "$PWD" >backup.toml"#);
     site.start(1, "recover --rehearse --from ../archive --ca-dir ../saved --config ../backup.toml");

@@ -110,7 +110,7 @@ pub struct Filled<T> {
 }
 
 /// What a successor takes from its predecessor's newest state, whichever point it begins at.
-struct Legacy<T> {
+struct Inheritance<T> {
     cluster: u128,
     ancestors: Vec<Ancestor>,
     backups: InheritedBackups,
@@ -158,15 +158,16 @@ impl Plan<'_> {
             later.add_predecessors(&found.archive, target, draft)?;
             let state = self.newest_state(found, draft)?;
             later.add(state.as_ref().map(|(_, view)| view), self.last_entry())?;
-            newest =
-                state.map(|(cluster, view)| self.legacy(cluster, &view, &inspect)).transpose()?;
+            newest = state
+                .map(|(cluster, view)| self.inheritance(cluster, &view, &inspect))
+                .transpose()?;
         }
         let point = self.restore(draft, target)?;
         self.check_time(point)?;
         let view = draft.view()?;
-        let Legacy { cluster, ancestors, backups, interval, inspected } = match newest {
+        let Inheritance { cluster, ancestors, backups, interval, inspected } = match newest {
             Some(newest) => newest,
-            None => self.legacy(draft.source, &view, &inspect)?,
+            None => self.inheritance(draft.source, &view, &inspect)?,
         };
         draft.point_ms = Some(point.time_ms).filter(|it| *it != 0);
         draft.ancestors = Some(ancestors);
@@ -216,13 +217,13 @@ impl Plan<'_> {
         Ok(self.inputs.survivor.map(|it| (it.identity.cluster, it.view.clone())))
     }
 
-    fn legacy<T>(
+    fn inheritance<T>(
         &self,
         cluster: u128,
         view: &View,
         inspect: &impl Fn(&View) -> T,
-    ) -> Result<Legacy<T>, Error> {
-        Ok(Legacy {
+    ) -> Result<Inheritance<T>, Error> {
+        Ok(Inheritance {
             cluster,
             ancestors: self.ancestors(cluster, view.ancestors()?),
             backups: destination::inherit(self, view)?,

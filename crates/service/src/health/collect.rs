@@ -37,7 +37,7 @@ pub async fn report(context: &RequestContext) -> Health {
     let facts = facts(context).await;
     if let Ok(stored) = &facts.stored {
         let expiring = stored.tokens.iter().filter(|it| it.needs_alert(facts.now_ms)).count();
-        let expiring = expiring + checks::due_sas_tokens(&facts).len();
+        let expiring = expiring + facts.due_sas_tokens().len();
         metrics::install().expiring_tokens.set(metrics::lossy(expiring as u64));
     }
     let health = checks::judge(&facts);

@@ -29,7 +29,7 @@ use state::events::StoredEvent;
 
 pub(super) use recovery::RecoveryFacts;
 pub(super) use timing::round_trip_limit_ms;
-pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token, due_sas_tokens};
+pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token};
 
 /// Everything that the checks know.
 #[derive(Debug)]
@@ -119,6 +119,14 @@ impl Facts {
 
     fn observed(&self) -> impl Iterator<Item = (u64, &Observations)> + Clone {
         self.reports.iter().filter_map(|(id, it)| Some((*id, it.observed.as_ref()?)))
+    }
+
+    /// The nodes whose SAS token for backups expires within a week or has expired, with that time.
+    pub(super) fn due_sas_tokens(&self) -> Vec<(u64, u64)> {
+        let limit_ms = self.now_ms.saturating_add(TOKEN_WARNING_MS);
+        let all =
+            self.observed().filter_map(|(id, it)| Some((id, it.backups.as_ref()?.sas_expires_ms?)));
+        all.filter(|(_, expires_ms)| *expires_ms <= limit_ms).collect()
     }
 
     fn is_raised(&self, alarm: Alarm) -> bool {

@@ -11,16 +11,16 @@ use settings::{Recover, RecoverPoint};
 use state::backup::Ancestor;
 
 #[derive(Debug, Default)]
-pub(in crate::health) struct RecoveryFacts {
-    pub(in crate::health) access: RestoredAccess,
+pub(crate) struct RecoveryFacts {
+    pub(crate) access: RestoredAccess,
     /// Whether the caller may see the names of accounts.
-    pub(in crate::health) may_name: bool,
-    pub(in crate::health) record: Record,
-    pub(in crate::health) ancestors: Vec<Ancestor>,
+    pub(crate) may_name: bool,
+    pub(crate) record: Record,
+    pub(crate) ancestors: Vec<Ancestor>,
     /// This node's `cluster.recover`.
-    pub(in crate::health) requested: Option<Recover>,
+    pub(crate) requested: Option<Recover>,
     /// The last value of that setting that was carried out.
-    pub(in crate::health) carried_out: String,
+    pub(crate) carried_out: String,
 }
 
 pub(super) fn check(facts: &Facts, found: &mut Findings) {

@@ -112,16 +112,8 @@ pub(super) fn check(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
     }
 }
 
-/// The nodes whose SAS token for backups expires within a week or has expired, with that time.
-pub(in crate::health) fn due_sas_tokens(facts: &Facts) -> Vec<(u64, u64)> {
-    let limit_ms = facts.now_ms.saturating_add(TOKEN_WARNING_MS);
-    let all =
-        facts.observed().filter_map(|(id, it)| Some((id, it.backups.as_ref()?.sas_expires_ms?)));
-    all.filter(|(_, expires_ms)| *expires_ms <= limit_ms).collect()
-}
-
 pub(super) fn check_sas(facts: &Facts, found: &mut Findings) {
-    for (id, expires_ms) in due_sas_tokens(facts) {
+    for (id, expires_ms) in facts.due_sas_tokens() {
         let is_valid = facts.now_ms < expires_ms;
         let kind = if is_valid { findings::TOKEN_EXPIRES } else { findings::TOKEN_EXPIRED };
         let observed = format!(
