@@ -134,16 +134,22 @@ class Network:
                     server.sendto(header + query[12:at + 5] + b"".join(records), client)
 
     def serve_services(self) -> None:
-        served = set()
+        # A later Service may get the address of a deleted one.
+        served: dict[Address, tuple[str, str, str]] = {}
+
+        def target(address: Address) -> Address:
+            return self.choose(*served[address])
+
         while True:
             for service in self.services.objects.values():
-                address = service["spec"]["clusterIP"]
+                host = service["spec"]["clusterIP"]
                 for port in service["spec"]["ports"]:
-                    if address != "None" and (address, port["port"]) not in served:
-                        served.add((address, port["port"]))
-                        run("ip", "address", "replace", f"{address}/32", "dev", "lo")
-                        forward((address, port["port"]), partial(self.choose, service["metadata"]["namespace"],
-                                                                 service["metadata"]["name"], port["name"]))
+                    address = (host, port["port"])
+                    is_new = address not in served
+                    served[address] = (service["metadata"]["namespace"], service["metadata"]["name"], port["name"])
+                    if is_new and host != "None":
+                        run("ip", "address", "replace", f"{host}/32", "dev", "lo")
+                        forward(address, partial(target, address))
             time.sleep(0.2)
 
     def choose(self, namespace: str, service: str, port: str) -> Address:
