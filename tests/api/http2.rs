@@ -15,7 +15,7 @@ use super::tls::{Authority, alone, runtime, secure, trusting};
 use crate::support::etcd::Http2;
 use crate::support::http::Server;
 use crate::support::process::{Cluster, wait};
-use crate::support::timing::DEADLINE;
+use crate::support::timing::{DEADLINE, if_within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Types of frames (RFC 9113, 6).
@@ -191,6 +191,29 @@ fn tls_offers_it_unless_it_is_off() {
             assert_eq!(answer.await.is_ok_and(|it| it.status() == 200), wanted == "h2");
         });
     }
+}
+
+#[test]
+fn a_rejected_body_is_discarded_instead_of_resetting_its_stream() {
+    let server = server(|_| {});
+    let request = head("PUT", "/v1/keys/a?nonsense=1", &[["content-length", "2"]]);
+    let begin = |stream| frame(HEADERS, END_HEADERS, stream, &request);
+    // The server waits for a second.
+    wait("a quick exchange", || {
+        if_within(Duration::from_secs(1), || {
+            let mut raw = Raw::to(server.address);
+            raw.send(&[begin(1), begin(3)].concat());
+            // Only the first stream waits for its body.
+            assert_eq!(raw.until(RESET), Some(code(Reason::NO_ERROR)));
+            raw.send(&frame(DATA, END_STREAM, 1, b"{}"));
+            assert!(String::from_utf8_lossy(&raw.until(DATA).unwrap()).contains("nonsense"));
+            raw.send(&frame(GOAWAY, 0, 0, &[0; 8]));
+            assert_eq!(raw.until(RESET), None);
+        })
+    });
+    let mut silent = Raw::to(server.address);
+    silent.send(&begin(1));
+    assert!(String::from_utf8_lossy(&silent.until(DATA).unwrap()).contains("nonsense"));
 }
 
 #[test]

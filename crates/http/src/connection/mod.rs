@@ -22,6 +22,7 @@ mod stall;
 mod stream;
 mod streams;
 mod table;
+mod unread_body;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 

@@ -23,7 +23,7 @@ use super::buffered::Buffered;
 use super::deadlines::{DisconnectSignal, WriteStall, read_by};
 use super::framing::CutHead;
 use super::stall::StallTimer;
-use super::{Routes, Streams, forbid_embedding};
+use super::{Routes, Streams, forbid_embedding, unread_body};
 use crate::grpc::{self, GRPC};
 use replica::node::wall_ms;
 use service::admission::{ByteShare, Charge};
@@ -82,7 +82,7 @@ impl Responder {
         let (mut handler, mut respond) = {
             let StreamRequest { head, body, respond, memory, overdraft } = *{ request };
             permit.hold_memory(memory, overdraft);
-            (routes.call(Request::from_parts(head, Body::new(body))), respond)
+            (unread_body::call(routes, streams, Request::from_parts(head, body)), respond)
         };
         let mut abandoned = None;
         let head_sent = poll_fn(|context| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use super::buffered::Buffered;
 
@@ -23,6 +23,7 @@ pub struct Streams {
     /// One for each of `limits.streams`.
     slots: Arc<Semaphore>,
     overdrafts: Arc<Semaphore>,
+    discards: Semaphore,
     /// Streams that wait for a slot.
     queued: AtomicU32,
     /// Streams that wait for memory before they read on.
@@ -62,6 +63,7 @@ impl Streams {
         Self {
             slots: Arc::new(Semaphore::new((slots as usize).min(Semaphore::MAX_PERMITS))),
             overdrafts: Arc::new(Semaphore::new(OVERDRAFTS)),
+            discards: Semaphore::new(1),
             has_events: AtomicBool::new(false),
             queued: AtomicU32::new(0),
             paused: AtomicU32::new(0),
@@ -78,6 +80,11 @@ impl Streams {
 
     pub(super) fn try_overdraft(&self) -> Option<OwnedSemaphorePermit> {
         self.overdrafts.clone().try_acquire_owned().ok()
+    }
+
+    /// Only one stream at a time may wait for a body to discard, so rejected requests cannot pile up.
+    pub(super) fn try_discard(&self) -> Option<SemaphorePermit<'_>> {
+        self.discards.try_acquire().ok()
     }
 
     /// Waits until fewer than `limits.streams` requests are in progress.
