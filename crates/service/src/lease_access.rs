@@ -52,7 +52,7 @@ pub(super) fn owner_for(context: &RequestContext, request: &Request) -> Option<B
     let is_needed = match &request.owner {
         Some(declared) if !declared.is_empty() => false,
         Some(_) => request.command.creates_lease() || !request.command.named_leases().is_empty(),
-        None => request.command.creates_lease(),
+        None => request.command.creates_lease() || request.idempotency.is_some(),
     };
     is_needed.then(|| owner(context)).filter(|owner| !owner.is_empty())
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::command::query::Found;
 use super::command::{Applied, Idempotency, OpResult};
+use super::rules::OPERATOR_RETRIES;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
 use store::db::VALUE_MAX;
@@ -124,16 +125,27 @@ impl State<'_, '_> {
         if stored.as_deref().is_some_and(|stored| !is_same(stored)) {
             return Ok(Some(Applied::OtherRequest));
         }
-        // The original request may predate the scoping of keys by owner.
-        if stored.is_none() && self.request.owner.is_some() {
-            let plain = self.txn.get(Tree::Session, &outcome_key(&idempotency.key))?;
-            stored = plain.filter(|stored| is_same(stored));
+        if stored.is_none()
+            && let Some(former) = self.former_name(&idempotency.key)
+        {
+            let outcome = self.txn.get(Tree::Session, &outcome_key(&former))?;
+            stored = outcome.filter(|stored| is_same(stored));
         }
         let Some(stored) = stored else { return Ok(None) };
         let outcome = stored.get(HEAD..).map(Bytes::copy_from_slice);
         let first = outcome.and_then(|bytes| Applied::decode(&bytes));
         let first = first.ok_or_else(|| corrupt("outcome"))?;
         Ok(Some(Applied::Replayed(Box::new(first))))
+    }
+
+    /// The stored form of `key` if the caller has gained or lost the right to bypass ownership checks
+    /// since the original request, or if that request predates the scoping of keys.
+    fn former_name(&self, key: &Bytes) -> Option<Bytes> {
+        if self.request.owner.is_some() {
+            return Some(scoped(None, key));
+        }
+        let owner = self.request.lease_owner.as_ref()?;
+        (self.txn.state().rules >= OPERATOR_RETRIES).then(|| scoped(Some(owner), key))
     }
 
     /// Stores the outcome of a request.

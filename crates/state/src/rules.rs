@@ -20,7 +20,7 @@
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs`; renewals have a credit; the catalog; quotas; events of rarely written keys have no jumps |
 //! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases; a CA rotation replaces the members' keys; tokens with client certificates; cluster settings; the archive's record; backups without the history; lookups in the history cost no steps; requests, events and deferred deletions name their caller; removed node IDs are recorded; allowances for leases and locks; replies to forwarded commands report their steps; the store's compact layout; renewals have no credit |
 //! | 8 | 0.5.0 | cluster events, which entries carry and the catalog stores (`events.rs`); the accounts store the requirement to authenticate, rotated secrets, JWT issuers and bindings |
-//! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings |
+//! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -104,6 +104,8 @@ pub const ACCOUNT_EVENTS: Rules = Rules(9);
 /// A JWT has the roles of all bindings that it matches, and issuers may share an `iss`. Older nodes
 /// would reject such tokens, and drop the new fields when they rewrite a row.
 pub const ADDITIVE_GRANTS: Rules = Rules(9);
+/// A retry finds its outcome even if the caller has become an operator since the first attempt.
+pub const OPERATOR_RETRIES: Rules = Rules(9);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

@@ -118,6 +118,32 @@ fn a_stream_ends_only_with_the_binding_that_it_depends_on() {
 }
 
 #[test]
+fn a_retry_is_replayed_after_its_caller_gains_or_loses_operate() {
+    let server = Server::start(Config::default());
+    let admin = with_binding(&server);
+    let jwt = token(json!({}));
+    let put = |key| {
+        let mut connection = server.connect();
+        let headers =
+            format!("Authorization: Bearer {jwt}\r\nIdempotency-Key: {key}\r\nContent-Length: 1");
+        connection.send(
+            format!("PUT /v1/keys/app/{key} HTTP/1.1\r\nHost: x\r\n{headers}\r\n\r\n1").as_bytes(),
+        );
+        let reply = connection.reply(false).expect("a response");
+        assert_eq!(reply.status, 201, "{key}");
+        reply.body
+    };
+    for (key, line, body) in [
+        ("gain", "PUT /v1/auth/bindings/operator", binding("job", "root")),
+        ("loss", "DELETE /v1/auth/bindings/operator", Value::Null),
+    ] {
+        let first = put(key);
+        admin.ok(line, body);
+        assert_eq!(put(key), first);
+    }
+}
+
+#[test]
 fn an_author_is_shown_with_the_binding_and_is_bounded() {
     let server = Server::start(Config::default());
     let admin = with_binding(&server);

@@ -43,7 +43,7 @@ pub struct Request {
     /// The owner of the caller's token, empty if it has none. `None` bypasses ownership checks.
     pub owner: Option<Bytes>,
     /// Replaces `owner` as the owner of the caller's leases. If `owner` is `None`, the caller may
-    /// still use every lease.
+    /// still use every lease, and a retry also finds this owner's outcomes.
     pub lease_owner: Option<Bytes>,
     /// Applies the command at most once, however often the request arrives.
     pub idempotency: Option<Idempotency>,

@@ -176,7 +176,10 @@ impl Model {
             if own.is_some_and(|known| !is_same(&known)) {
                 return Applied::OtherRequest;
             }
-            if let Some(first) = own.or_else(|| known(&idempotency.key).filter(is_same)) {
+            let is_operator = request.owner.is_none() && self.rules >= Rules(9);
+            let former =
+                scoped(request.lease_owner.as_ref().filter(|_| is_operator), &idempotency.key);
+            if let Some(first) = own.or_else(|| known(&former).filter(is_same)) {
                 return Applied::Replayed(Box::new(first.outcome.clone()));
             }
         }

@@ -258,3 +258,20 @@ fn a_request_keeps_exactly_the_fields_that_its_rules_support() {
         assert_eq!(request.metadata_rules(), Rules(needed), "rules {active}");
     }
 }
+
+#[test]
+fn an_operator_replays_only_the_same_request_of_its_owner_from_rules_9_on() {
+    let write = |fingerprint| Request {
+        idempotency: Some(Idempotency { key: "once".into(), fingerprint }),
+        ..put(b"k", b"v", Lifetime::Endless).into()
+    };
+    for (rules, owner, fingerprint, is_replayed) in
+        [(9, "red", 1, true), (8, "red", 1, false), (9, "blue", 1, false), (9, "red", 2, false)]
+    {
+        let mut machine = Machine::with_rules(Rules(rules));
+        let first = machine.ask(Request { owner: Some("red".into()), ..write(1) });
+        let retry = machine.ask(Request { lease_owner: Some(owner.into()), ..write(fingerprint) });
+        assert_ne!(retry, Applied::OtherRequest);
+        assert_eq!(retry == Applied::Replayed(Box::new(first)), is_replayed, "{rules} {owner}");
+    }
+}
