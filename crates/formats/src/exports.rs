@@ -41,8 +41,9 @@ pub fn is_nested_json(bytes: &[u8]) -> bool {
     let Ok(text) = decode(bytes) else { return false };
     let Ok(Fields(fields)) = serde_json::from_str(&text) else { return false };
     let has_layout = has_export_layout(text.trim());
+    let has_key = fields.iter().any(|(name, _)| is_in("key key_b64", name));
     !fields.iter().any(|(name, raw)| {
-        name == "mod_revision"
+        (has_key && name == "mod_revision")
             || (name == "header" && names(raw).iter().any(|it| it == "cluster_id"))
             || (has_layout && is_wrapper(&names(raw), true))
     })

@@ -1,6 +1,6 @@
 //! The document that every reader produces, and its conversion to settings.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use api::document::assemble;
@@ -119,8 +119,9 @@ impl<'a> Flattener<'a> {
                 }
                 Node::Map(_) | Node::List(_) => {
                     let mut json = String::new();
-                    let warning = self.write_json(value, &mut json);
-                    self.warn(warning);
+                    let mut warnings = BTreeSet::new();
+                    self.write_json(value, &mut json, &mut warnings);
+                    self.warn(warnings);
                     self.add(json, true, *line)?;
                 }
             }
@@ -148,16 +149,15 @@ impl<'a> Flattener<'a> {
         }
     }
 
-    fn write_json(&self, node: &Node, out: &mut String) -> Option<Warning> {
-        let mut warning = None;
+    fn write_json(&self, node: &Node, out: &mut String, warnings: &mut BTreeSet<Warning>) {
         match node {
             Node::Bare(text) if matches!(&**text, "" | "~") => out.push_str("null"),
             Node::Bare(text) if !self.typed && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
                 out.push_str(text);
             }
             Node::Bare(text) => {
-                let json;
-                (json, warning) = self.scalar(text);
+                let (json, warning) = self.scalar(text);
+                warnings.extend(warning);
                 out.push_str(&json.unwrap_or_else(|| quoted(text)));
             }
             Node::Text(text) => out.push_str(&quoted(text)),
@@ -165,7 +165,7 @@ impl<'a> Flattener<'a> {
                 out.push('[');
                 for (nth, item) in items.iter().enumerate() {
                     out.push_str(if nth == 0 { "" } else { "," });
-                    warning = self.write_json(item, out).or(warning);
+                    self.write_json(item, out, warnings);
                 }
                 out.push(']');
             }
@@ -173,16 +173,15 @@ impl<'a> Flattener<'a> {
                 out.push('{');
                 for (nth, member) in members.iter().enumerate() {
                     out.extend([if nth == 0 { "" } else { "," }, &quoted(&member.name), ":"]);
-                    warning = self.write_json(&member.value, out).or(warning);
+                    self.write_json(&member.value, out, warnings);
                 }
                 out.push('}');
             }
         }
-        warning
     }
 
-    fn warn(&mut self, warning: Option<Warning>) {
-        if let Some(warning) = warning {
+    fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
+        for warning in warnings {
             self.warnings.add(warning, &self.path.join("/"));
         }
     }

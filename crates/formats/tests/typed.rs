@@ -152,3 +152,18 @@ fn ordinary_files_are_read_with_and_without_types() {
         assert!(document == "{\"a\":\"caf\u{e9}\"}" && warnings.contains("8859-1"), "{warnings}");
     }
 }
+
+#[test]
+fn a_list_gets_each_kind_of_warning() {
+    let (_, warnings) = imported(Yaml, "a: [no, {b: 0o17}, yes]", TYPED);
+    assert!(
+        warnings.contains(r#""a": dates"#) && warnings.contains(r#""a": values"#),
+        "{warnings}"
+    );
+}
+
+#[test]
+fn only_a_key_with_a_revision_is_a_record() {
+    assert!(mmapd_formats::is_nested_json(br#"{"mod_revision":2,"debug":false}"#));
+    assert!(!mmapd_formats::is_nested_json(br#"{"key":"a","value":"1","mod_revision":2}"#));
+}
