@@ -81,13 +81,21 @@ impl Run {
         // The default timeout is short enough to notice a dead connection before the lease expires.
         let nodes = common.endpoints.iter().cloned();
         let client = common.client_of(nodes)?.response_timeout(Duration::ZERO).build()?;
-        let result = self.run_with(&client, &mut signals).await;
+        let ran = self.run_with(&client, &mut signals).await;
+        if let Ok(Some((code, guard))) = ran {
+            return release(guard, code).await;
+        }
         // If the client cannot release a dropped guard or leave the queue, the lease expires.
         let _ = tokio::time::timeout(self.ttl, client.released()).await;
-        result
+        ran.map(drop)
     }
 
-    async fn run_with(&self, client: &Client, signals: &mut Signals) -> Result<(), Failure> {
+    /// Returns the command's exit code and the lock, or `None` if the command was skipped.
+    async fn run_with(
+        &self,
+        client: &Client,
+        signals: &mut Signals,
+    ) -> Result<Option<(u8, LockGuard)>, Failure> {
         let attempts = self.attempts.unwrap_or(1);
         let runs = self
             .once_per
@@ -99,7 +107,7 @@ impl Run {
         };
         let Some(Turn { guard, deadlines, claim }) = turn else {
             runs.inspect(Runs::report_skip);
-            return Ok(());
+            return Ok(None);
         };
         let ended = self.supervise(&guard, deadlines, signals).await;
         if let Some((runs, claim)) = runs.zip(claim) {
@@ -110,13 +118,7 @@ impl Run {
                 () = runs.finish(&guard, claim, code) => {}
             }
         }
-        match (ended?, guard.release().await) {
-            (0, Ok(true)) => Ok(()),
-            (0, Ok(false)) => Err(Failure::unavailable(LOST)),
-            (0, Err(error)) => Err(error.into()),
-            (code, Ok(false)) => Err(Failure::of_program(code, LOST)),
-            (code, Ok(true) | Err(_)) => Err(Failure::of_program(code, "")),
-        }
+        Ok(Some((ended?, guard)))
     }
 
     /// Waits for the lock. `None`: another machine has run the command in this period.
@@ -226,6 +228,17 @@ impl Run {
             "; its child processes may still be running"
         };
         Err(with_cause(&format!("the lock {lost} lost, and the command was stopped{rest}"), guard))
+    }
+}
+
+/// Releases the lock after the command has exited with `code`.
+async fn release(guard: LockGuard, code: u8) -> Result<(), Failure> {
+    match (code, guard.release().await) {
+        (0, Ok(true)) => Ok(()),
+        (0, Ok(false)) => Err(Failure::unavailable(LOST)),
+        (0, Err(error)) => Err(error.into()),
+        (code, Ok(false)) => Err(Failure::of_program(code, LOST)),
+        (code, Ok(true) | Err(_)) => Err(Failure::of_program(code, "")),
     }
 }
 

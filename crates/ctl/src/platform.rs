@@ -1,5 +1,7 @@
 //! What differs between Linux and macOS.
 
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::process::Pid;
@@ -12,6 +14,19 @@ pub(crate) fn own_binary() -> PathBuf {
     }
     std::env::current_exe()
         .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into())
+}
+
+/// The arguments that [`own_binary`] needs if it is the dynamic loader, as after
+/// `ld.so --library-path DIR mmapctl`. The loader hides them from the program, but not from `/proc`.
+pub(crate) fn loader_arguments() -> Vec<OsString> {
+    let binary = std::env::current_exe().unwrap_or_default();
+    if !binary.file_name().is_some_and(|name| name.as_bytes().starts_with(b"ld")) {
+        return Vec::new();
+    }
+    let line = std::fs::read("/proc/self/cmdline").unwrap_or_default();
+    let all = line.strip_suffix(b"\0").unwrap_or_default().split(|byte| *byte == 0);
+    let hidden = all.clone().count().saturating_sub(std::env::args_os().len());
+    all.skip(1).take(hidden).map(|it| OsStr::from_bytes(it).into()).collect()
 }
 
 /// The address of a Unix socket. On Linux it is abstract, and needs no writable directory.

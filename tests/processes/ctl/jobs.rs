@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
@@ -204,18 +204,82 @@ fn an_outage_starts_the_grace_and_an_eviction_ends_it() {
     assert!(!is_running(dir, "pid"));
 }
 
+/// Starts a shell command on a pseudoterminal. Also returns the terminal's input.
+fn terminal(ctl: &Ctl, dir: &Path, line: &str) -> (Child, ChildStdin) {
+    // A background job of a script would otherwise inherit an ignored SIGINT.
+    let mut script = Command::new("env");
+    script.args(["--default-signal", "script", "-qec", line, "/dev/null"]).current_dir(dir);
+    script.envs([
+        ("MMAPCTL", MMAPCTL),
+        ("MMAPD_ENDPOINTS", &ctl.endpoints[0]),
+        ("SHELL", "/bin/bash"),
+    ]);
+    let mut child =
+        script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("script runs");
+    let keyboard = child.stdin.take().expect("a pipe");
+    (child, keyboard)
+}
+
 #[test]
 fn a_command_reads_from_its_terminal() {
-    let (_cluster, ctl, _dir) = setup();
-    let line =
-        format!("{MMAPCTL} --endpoint={} lock run jobs -- sed 's/^/got /;q'", ctl.endpoints[0]);
-    let mut script = Command::new("script");
-    script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = script.spawn().expect("script runs");
-    let mut keyboard = child.stdin.take().expect("a pipe");
+    let (_cluster, ctl, dir) = setup();
+    let line = r#""$MMAPCTL" lock run jobs -- sed 's/^/got /;q'"#;
+    let (child, mut keyboard) = terminal(&ctl, dir.path(), line);
     keyboard.write_all(b"typed\n").expect("it reads");
     let (code, output) = result(child);
     assert!(code == Some(0) && output.contains("got typed"), "{output}");
+}
+
+#[test]
+fn ctrl_c_releases_the_lock_and_ctrl_z_does_not_outlast_it() {
+    let (_cluster, ctl, dir) = setup();
+    let dir = dir.path();
+    let run = |ttl| {
+        format!(
+            r#""$MMAPCTL" lock run jobs --ttl={ttl} -- sh -c 'echo $$ >pid; echo >began; exec cat'"#
+        )
+    };
+    let (child, mut keyboard) = terminal(&ctl, dir, &run("1h"));
+    take(dir, "began");
+    keyboard.write_all(b"\x03").expect("it reads");
+    assert_eq!(result(child).0, Some(130));
+    assert_eq!(ctl.fails(&["lock", "show", "jobs"]).0, NOT_FOUND);
+
+    let (child, mut keyboard) = terminal(&ctl, dir, &format!("set -m; {}; read; fg", run("5s")));
+    take(dir, "began");
+    keyboard.write_all(b"\x1a").expect("it reads");
+    wait("the command is killed", || (!is_running(dir, "pid")).then_some(()));
+    keyboard.write_all(b"\n").expect("it reads");
+    assert_eq!(result(child).0, UNAVAILABLE);
+}
+
+#[test]
+fn ignored_user_signals_stay_ignored() {
+    let (_cluster, ctl, dir) = setup();
+    let line = r#"trap '' USR1 USR2; "$MMAPCTL" lock run jobs -- sh -c 'kill -USR1 $$; kill -USR2 $$; exit 7'"#;
+    let (child, _keyboard) = terminal(&ctl, dir.path(), line);
+    assert_eq!(result(child).0, Some(7));
+}
+
+#[test]
+fn the_dynamic_loader_can_start_mmapctl() {
+    let (_cluster, ctl, _dir) = setup();
+    let maps = fs::read_to_string("/proc/self/maps").expect("Linux");
+    let loader = maps.split_whitespace().find(|it| it.contains("/ld-")).expect("a loader");
+    let mut command = Command::new(loader);
+    command.args(["--library-path", "", MMAPCTL, "--endpoint", &ctl.endpoints[0]]);
+    command.args(["lock", "run", "jobs", "--", "printf", "[%s]", "a", ""]);
+    let output = command.output().expect("it runs");
+    assert_eq!(text(&output.stdout), "[a][]", "{output:?}");
+}
+
+#[test]
+fn a_failed_release_does_not_wait_for_the_lease() {
+    let (mut cluster, ctl, dir) = setup();
+    let child = under_lock(&ctl, dir.path(), &["--ttl=1h", "--timeout=5s"], WORKER);
+    cluster.nodes[0].kill();
+    take(dir.path(), "pid");
+    assert_eq!(ended(child, dir.path()).0, UNAVAILABLE);
 }
 
 #[test]

@@ -98,7 +98,8 @@ async fn spawn_supervisor(
     let address = platform::socket_address(&name);
     let listener = UnixListener::bind(&address)?;
     let mut new = Command::new(platform::own_binary());
-    new.arg0(program()).args(SUBCOMMAND).arg(name).args(command).envs(variables.iter().cloned());
+    new.arg0(program()).args(platform::loader_arguments());
+    new.args(SUBCOMMAND).arg(name).args(command).envs(variables.iter().cloned());
     if is_group {
         new.process_group(0);
     }
