@@ -222,8 +222,17 @@ fn http_and_https_are_told_apart() {
     assert_eq!(code, UNAVAILABLE, "{why}");
     assert!(why.contains("unknown CA") && why.contains("--cacert"), "{why}");
 
-    // Each endpoint gets its own cause.
+    // A fallback file covers an outage, but does not hide a wrong CA.
     let (_socket, dead) = nobody();
+    let fallback = format!("--fallback={}", node.dir.join("keys.json").display());
+    let run = ["run", "--prefix=app", &fallback, "--timeout=300ms", "--", "printenv", "A"];
+    assert!(secure(&["put", "app/a", "1"]).status.success());
+    wait("the file is saved", || secure(&run).status.success().then_some(()));
+    wait("the rejection", || (strange.run(&run).status.code() == UNAVAILABLE).then_some(()));
+    let partly_down = Ctl { endpoints: vec![strange.endpoints[0].clone(), dead.clone()] };
+    assert_eq!(partly_down.run(&run).stdout, b"1\n");
+
+    // Each endpoint gets its own cause.
     let all = Ctl { endpoints: [ctl.endpoints, strange.endpoints, vec![dead.clone()]].concat() };
     for args in [&["status"][..], &["get", "a", "--timeout", "3s"]] {
         let done = all.run(args);

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::endpoints::node_clients;
 use crate::{Common, Failure, show};
 use api::document::is_folder_marker;
-use client::{Client, Consistency, Entry, Error, url_without_user};
+use client::{Client, ConnectFailure, Consistency, Entry, Error, url_without_user};
 
 /// How long to wait for each page of a linearizable read, and of a stale one.
 const QUORUM_WAIT: Duration = Duration::from_secs(3);
@@ -94,6 +94,11 @@ fn is_outage(error: &Error) -> bool {
     }
 }
 
+fn is_tls_rejection(error: &Error) -> bool {
+    use ConnectFailure::{ClientCertificate, ServerCertificate, UnknownCa};
+    matches!(error.connect_failures()[..], [(_, UnknownCa | ServerCertificate | ClientCertificate)])
+}
+
 /// Asks all nodes at once. Returns the URL and the copy of the newest node that has every prefix.
 async fn newest_stale(
     common: &Common,
@@ -106,14 +111,19 @@ async fn newest_stale(
             async move { (url, list(&node, &prefixes, Consistency::Stale, STALE_WAIT).await) },
         );
     }
+    let reads = reads.join_all().await;
+    let is_misconfigured = reads.iter().all(|(_, read)| read.as_ref().is_err_and(is_tls_rejection));
     let mut copies = Vec::new();
-    for (url, read) in reads.join_all().await {
+    for (url, read) in reads {
         match read {
             Ok(snapshot) if snapshot.covers(prefixes) => copies.push((url, snapshot)),
-            Err(error) if !is_outage(&error) => return Err(Failure::of_read(error)),
+            Err(error) if is_misconfigured || !is_outage(&error) => {
+                return Err(Failure::of_read(error));
+            }
             Ok(_) | Err(_) => {}
         }
     }
+    // A restore raises the revision, so a restored cluster wins over its predecessor.
     Ok(copies.into_iter().max_by_key(|(_, snapshot)| snapshot.revision))
 }
 
