@@ -77,17 +77,17 @@ impl Client {
             value: value.into(),
             state: KeyState::Unwritten,
         });
-        let (wanted, wishes) = watch::channel(false);
+        let (wanted, wanted_receiver) = watch::channel(false);
         let (reports, status) = watch::channel(Status::default());
         let (end, ending) = oneshot::channel();
-        let keeper = Keeper {
+        let renewer = Renewer {
             client: self.without_timeout(),
             keys: keys.collect(),
             ttl,
             lease: None,
             status: reports,
         };
-        let running = Some((end, Task::spawn(keeper.run(wishes, ending))));
+        let running = Some((end, Task::spawn(renewer.run(wanted_receiver, ending))));
         Registration { client: self.clone(), wanted, status, running }
     }
 }
@@ -178,7 +178,7 @@ impl Key {
     }
 }
 
-struct Keeper {
+struct Renewer {
     client: Client,
     keys: Vec<Key>,
     ttl: Duration,
@@ -188,7 +188,7 @@ struct Keeper {
     status: watch::Sender<Status>,
 }
 
-impl Keeper {
+impl Renewer {
     async fn run(
         mut self,
         mut wanted: watch::Receiver<bool>,

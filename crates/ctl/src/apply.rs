@@ -14,7 +14,7 @@ use tokio::task::block_in_place;
 
 use super::key_file::{FormatArgs, Options};
 use super::plan::{self, Change, Plan};
-use super::shape::Shape;
+use super::shape::FileShape;
 use super::{Common, Failure, Output, folder, show};
 use api::document::{Kind, Value};
 use client::{Cmp, Compare, Entry};
@@ -96,7 +96,7 @@ impl Apply {
         }
         let key_of = |path: &[u8]| [&self.prefix[..], path].concat();
         let settings = files.iter().map(|(path, it)| (key_of(path), &*it.value, &*it.content_type));
-        let shape = self.typed.then(|| Shape::of(settings));
+        let shape = self.typed.then(|| FileShape::of(settings));
         let listing = common.client()?.list().prefix(&self.prefix).all().await;
         let listing = listing.map_err(Failure::of_read).map_err(unchanged)?;
         let prefix_guard = self.prefix_guard(&listing, files.len());

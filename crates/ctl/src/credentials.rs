@@ -64,7 +64,7 @@ pub(super) fn token(common: &Common) -> Option<String> {
 
 /// Adds the credentials of the options.
 pub(super) fn add(common: &Common, mut builder: Builder) -> Result<Builder, Failure> {
-    if log::set_logger(&ReloadWarnings).is_ok() {
+    if log::set_logger(&WarningLogger).is_ok() {
         log::set_max_level(log::LevelFilter::Warn);
     }
     // Scripts set an empty variable to mean "no token".
@@ -101,9 +101,9 @@ pub(super) fn read_pem_file(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Prints the client's warnings about its files and registrations. Commands report the rest.
-struct ReloadWarnings;
+struct WarningLogger;
 
-impl log::Log for ReloadWarnings {
+impl log::Log for WarningLogger {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
         matches!(metadata.target(), "mmapd_client::reload" | "mmapd_client::registration")
     }

@@ -9,7 +9,7 @@ use client::Entry;
 use formats::name_keys;
 
 /// A file's keys, including their prefix, and whether each may have keys below it.
-pub(super) struct Shape(BTreeMap<Vec<u8>, bool>);
+pub(super) struct FileShape(BTreeMap<Vec<u8>, bool>);
 
 fn is_empty_or_null(value: &[u8], content_type: &str) -> bool {
     Value::read(value, content_type).is_ok_and(|value| {
@@ -17,7 +17,7 @@ fn is_empty_or_null(value: &[u8], content_type: &str) -> bool {
     })
 }
 
-impl Shape {
+impl FileShape {
     /// `settings` has keys, values and content types.
     pub(super) fn of<'a>(settings: impl Iterator<Item = (Vec<u8>, &'a [u8], &'a str)>) -> Self {
         let settings = settings.filter(|(key, value, _)| !is_folder_marker(key, value));

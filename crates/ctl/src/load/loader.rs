@@ -9,7 +9,7 @@ use super::{Counts, Load};
 use crate::key_file::KeyFile;
 use crate::plan::{self, Change};
 use crate::revisions::Revisions;
-use crate::shape::Shape;
+use crate::shape::FileShape;
 use crate::{Failure, Output, show};
 use api::document::Kind;
 use api::exported::Exported;
@@ -89,8 +89,9 @@ impl Loader<'_> {
     }
 
     async fn check_shape(&self, settings: &[Exported]) -> Result<(), Failure> {
-        let shape =
-            Shape::of(settings.iter().map(|it| (it.key.clone(), &*it.value, &*it.content_type)));
+        let shape = FileShape::of(
+            settings.iter().map(|it| (it.key.clone(), &*it.value, &*it.content_type)),
+        );
         let prefix = self.options.prefix.as_deref().unwrap_or_default();
         let (mut stored, mut displaced) = (self.client.list().prefix(prefix).items(), Vec::new());
         while let Some(entry) = stored.next().await.map_err(Failure::of_read)? {
