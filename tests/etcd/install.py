@@ -91,11 +91,12 @@ def etcd_go_path() -> Path:
     return root / "usr/share/gocode"
 
 
-def conda(name: str, version: str) -> Path:
-    """The program in conda-forge's package of the same name."""
+def conda(name: str, version: str, package: str = "") -> Path:
+    """A program from conda-forge, by default from the package of the same name."""
 
     def make(folder: Path) -> None:
-        run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge", f"{name}={version}")
+        run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge",
+            f"{package or name}={version}")
 
     return cached(f"conda/{name}-{version}", make) / "env/bin" / name
 

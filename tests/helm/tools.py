@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.etcd import install
-from tests.support.commands import ROOT, run
+from tests.support.commands import ROOT
 
 CHART = ROOT / "deploy/helm/mmapd"
 HELM_3 = "3.19.0"
@@ -11,8 +11,4 @@ HELM_4 = "4.2.0"
 
 
 def helm(version: str) -> Path:
-    def fetch(folder: Path) -> None:
-        run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge",
-            f"kubernetes-helm={version}")
-
-    return install.cached(f"conda/helm-{version}", fetch) / "env/bin/helm"
+    return install.conda("helm", version, "kubernetes-helm")
