@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -44,6 +45,20 @@ class Application:
     def get(self, path: str) -> str:
         assert self.process.poll() is None, self.log.read_text()
         return get(f"http://127.0.0.1:{self.port}{path}").decode()
+
+
+def wait_for_steady_error(applications: list[Application]) -> None:
+    """The page's alert needs an error that persists, although the last node accepts each new watch."""
+    since = time.monotonic()
+
+    def is_steady() -> bool:
+        nonlocal since
+        if any(app.get("/metrics") != "app_config_error 1\n" for app in applications):
+            since = time.monotonic()
+        return time.monotonic() - since > 5
+
+    wait_for(is_steady, "the error persists without a quorum")
+    print("ok: report the lost quorum", flush=True)
 
 
 def check(cluster: ManagedCluster, applications: list[Application]) -> None:
@@ -88,13 +103,17 @@ def check(cluster: ManagedCluster, applications: list[Application]) -> None:
     wait_for(lambda: all(map(has_exited, applications)), "the applications exit")
     for app in applications:
         assert app.process.returncode and "unauthenticated" in app.log.read_text(), app.log.read_text()
-        app.fallback.unlink()
     print("ok: a rejected token does not use the file")
 
     # A linearizable read brings the survivor up to date.
     cluster.ctl("get", "app/db/port", node=2)
+    restart()
+    expect("start again", 5433, "old")
     cluster.kill(0)
     cluster.kill(1)
+    wait_for_steady_error(applications)
+    for app in applications:
+        app.fallback.unlink()
     restart()
     expect("start without a quorum", 5433, "old", warning="starts from a stale read")
 

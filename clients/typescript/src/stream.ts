@@ -32,8 +32,6 @@ export interface Selector {
 export class ChangeStream {
   /** Every write that was acknowledged before this time has been consumed. */
   currentAt = Number.NEGATIVE_INFINITY;
-  /** Why the last connection failed, until the next one delivers. */
-  error?: MmapdError;
   /** The cluster to which the position belongs. */
   origin?: string;
   readonly #transport: Transport;
@@ -44,6 +42,10 @@ export class ChangeStream {
   /** The position up to which the reader has processed the events. */
   #consumed = -1;
   #failures = 0;
+  /** Why the last connection failed, until the next one delivers. */
+  #connectionError?: MmapdError;
+  /** It outlasts the connection, because a node without a quorum accepts a new one. */
+  #probeError?: UnavailableError;
   /** The probes whose revision the stream has not reached. */
   #pending: { revision: number; asked: number }[] = [];
 
@@ -54,6 +56,10 @@ export class ChangeStream {
     this.#query = { [kind]: prefix.full(key), prev: previous ? "true" : undefined };
     this.origin = origin;
     this.#position = after;
+  }
+
+  get error(): MmapdError | undefined {
+    return this.#probeError ?? this.#connectionError;
   }
 
   /** Yields progress messages as events without changes. The deadline applies only until the first event. */
@@ -68,7 +74,7 @@ export class ChangeStream {
       try {
         for await (const event of this.#connection(node, signal)) {
           end = Number.POSITIVE_INFINITY;
-          this.error = undefined;
+          this.#connectionError = undefined;
           failover = undefined;
           hasStarted = true;
           grace.reset();
@@ -81,13 +87,13 @@ export class ChangeStream {
         if (!(failure instanceof MmapdError)) throw failure;
         failure.mayHaveApplied = false;
         if (hasStarted && grace.covers(failure)) {
-          this.error = failure;
+          this.#connectionError = failure;
           await sleep(GRACE_PAUSE, signal);
           continue;
         }
         failover ??= new Failover(transport.urls);
         const error = transport.failOver(failover, failure, node, this.origin);
-        this.error = error;
+        this.#connectionError = error;
         if (failover.isSearching) continue;
         if (now() >= end) throw error;
         if (++this.#failures === QUIET_FAILURES * transport.urls.length) {
@@ -128,7 +134,10 @@ export class ChangeStream {
           if (transport.clusters.isSuperseded(cluster)) return;
           this.origin = cluster ?? this.origin;
           const { revision, events = [] }: Schema["WatchChange"] = JSON.parse(data ?? "");
-          if (revision !== this.#position) this.#failures = 0;
+          if (revision !== this.#position) {
+            this.#failures = 0;
+            this.#probeError = undefined;
+          }
           this.#position = revision;
           yield { revision, changes: events.map((body) => this.#prefix.change(body)) };
         }
@@ -139,6 +148,7 @@ export class ChangeStream {
         this.#keepProbing(node, scope.signal).catch((error) => {
           if (scope.signal.aborted) return;
           probeFailure = error;
+          if (error instanceof UnavailableError) this.#probeError = error;
           scope.abort(error);
         });
       }
@@ -162,6 +172,7 @@ export class ChangeStream {
     for (;;) {
       await sleep(((1 + Math.random()) * this.#transport.idleTimeout) / PROBES, signal);
       await this.#probe(node, signal);
+      this.#probeError = undefined;
       this.#confirm();
     }
   }

@@ -50,7 +50,9 @@ class Feed:
         self, scope: Scope, query: Query, after: int | None, origin: str | None, current_at: float = -math.inf
     ) -> None:
         self.origin = origin
-        self.error: Error | None = None
+        self._stream_error: Error | None = None
+        # It outlasts the stream, because a node without a quorum accepts a new one.
+        self._probe_error: Unavailable | None = None
         self._current_at = current_at
         self._transport = scope.transport
         self._prefix = scope.prefix
@@ -65,6 +67,10 @@ class Feed:
         self._failures = 0
         # The revision and the time of the probes that the feed had not reached. Only the prober changes it.
         self._pending: deque[tuple[int, float]] = deque(maxlen=64)
+
+    @property
+    def error(self) -> Error | None:
+        return self._probe_error or self._stream_error
 
     @property
     def current_at(self) -> float:
@@ -104,7 +110,7 @@ class Feed:
                 if event := self._step():
                     return event
             except Unauthenticated as error:
-                self.error = error
+                self._stream_error = error
                 if not grace.covers_rejection():
                     raise
                 sleep(Grace.PAUSE)
@@ -112,7 +118,7 @@ class Feed:
                 if self._stopped:
                     break
                 log.debug("a watch leaves its node: %s", error)
-                self.error = error
+                self._stream_error = error
                 self._transport.leave(self._node)
                 self.disconnect()
                 if isinstance(error, ConfigError):
@@ -175,9 +181,10 @@ class Feed:
             raise Unavailable(f"{url} sent an invalid event: {error}") from error
         if event.revision != self._position:
             self._failures = 0
+            self._probe_error = None
         self._position = event.revision
         stream.has_delivered = True
-        self.error = None
+        self._stream_error = None
         return event
 
     def _keep_probing(self) -> None:
@@ -186,7 +193,10 @@ class Feed:
             if (stream := self._stream) and not stream.failure:
                 try:
                     self._probe(stream.reply.node)
+                    self._probe_error = None
                 except Exception as error:  # noqa: BLE001 - the reader raises it
+                    if isinstance(error, Unavailable) and stream is self._stream:
+                        self._probe_error = error
                     stream.failure = error
                     stream.reply.connection.interrupt()
 
