@@ -7,9 +7,11 @@ import argparse
 import importlib
 import os
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from tests.clients.hosts.harness import Host, check
+from tests.clients.hosts.upgrade import check_upgrade
 
 # Each language has a module here, with the functions `hosts` and `plain`.
 PACKAGES = {"python": "mmapd-*.whl", "javascript": "mmapd-*.tgz"}
@@ -25,7 +27,7 @@ def main() -> None:
     parser.add_argument("packages", type=absolute, help="the directory with the wheel and the npm tarball")
     parser.add_argument("work", type=absolute, help="the directory in which the hosts are installed")
     parser.add_argument("--language", choices=PACKAGES)
-    parser.add_argument("--released-server", type=absolute, help="also run the packages against this binary")
+    parser.add_argument("--released-server", type=absolute, help="also run the packages against this binary, and upgrade it")
     parser.add_argument("--released-packages", type=absolute, help="also run the packages in this directory")
     options = parser.parse_args()
 
@@ -37,6 +39,7 @@ def main() -> None:
 
     on_current: list[Host] = []
     on_released: list[Host] = []
+    released: list[Host] = []
     for language in [options.language] if options.language else PACKAGES:
         module = importlib.import_module(f"tests.clients.hosts.{language}")
         on_current += module.hosts(*paths(language, options.packages, "hosts"))
@@ -44,15 +47,18 @@ def main() -> None:
             on_released.append(module.plain(*paths(language, options.packages, "plain")))
         if options.released_packages:
             host = module.plain(*paths(language, options.released_packages, "released"))
-            on_current.append(replace(host, name=f"{host.name} with the released package"))
+            released.append(replace(host, name=f"{host.name} with the released package"))
 
+    runs = [(partial(check, "on this server", options.mmapd), on_current + released)]
+    if options.released_server:
+        runs += [(partial(check, "on the released server", options.released_server), on_released),
+                 (partial(check_upgrade, options.mmapd, options.released_server), on_released + released)]
     passed = 0
-    for title, binary, hosts in [("on this server", options.mmapd, on_current),
-                                 ("on the released server", options.released_server, on_released)]:
+    for run, hosts in runs:
         if chosen := [host for host in hosts if os.environ.get("HOST", "") in host.name]:
-            check(title, binary, chosen)
+            run(chosen)
             passed += len(chosen)
-    assert passed, f"HOST matches none of {[host.name for host in on_current + on_released]}"
+    assert passed, f"HOST matches none of {[host.name for host in on_current + on_released + released]}"
     print(f"{passed} hosts passed")
 
 

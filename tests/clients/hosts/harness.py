@@ -47,7 +47,6 @@ class Trial:
 
     def run(self) -> str:
         """Returns a summary."""
-        self.write({"counter": "0", "config/phase": "start", **{f"users/{n}": str(n) for n in range(100)}})
         victim = self.cluster.leader()
         with self.application(victim) as process:
             if not self.host.burst:
@@ -57,8 +56,13 @@ class Trial:
                 self.phase("degraded", process)
                 self.cluster.start(victim)
                 self.phase("healed", process)
-                self.write({"config/phase": "stop"})
-            assert process.wait(PATIENCE) == 0, f"{self.host.name} exited with {process.returncode}"
+            return self.finish(process)
+
+    def finish(self, process: subprocess.Popen[bytes]) -> str:
+        """Stops the application, checks its writes, and returns a summary."""
+        if not self.host.burst:
+            self.write({"config/phase": "stop"})
+        assert process.wait(PATIENCE) == 0, f"{self.host.name} exited with {process.returncode}"
         if self.host.burst:
             return "all reads are right, and the lock was kept"
         rounds = self.rounds()
@@ -67,6 +71,7 @@ class Trial:
 
     @contextmanager
     def application(self, first: int) -> Iterator[subprocess.Popen[bytes]]:
+        self.write({"counter": "0", "config/phase": "start", **{f"users/{n}": str(n) for n in range(100)}})
         urls = self.cluster.urls[first:] + self.cluster.urls[:first]
         env = {**self.cluster.env, "MMAPD_ENDPOINTS": ",".join(urls), "MMAPD_CACERT": str(self.cluster.ca),
                "MMAPD_TOKEN": self.token, "HOST_PREFIX": self.prefix, **self.host.env}
@@ -102,10 +107,14 @@ class Trial:
         self.cluster.call("POST", "/v1/txn", {"then": steps})
 
 
+def create_token(cluster: ManagedCluster) -> str:
+    cluster.ctl("role", "set", "hosts", "--prefix=hosts/")
+    return cluster.create_token("hosts")
+
+
 def check(title: str, binary: Path, hosts: Sequence[Host]) -> None:
     with ManagedCluster(binary) as cluster:
-        cluster.ctl("role", "set", "hosts", "--prefix=hosts/")
-        token = cluster.create_token("hosts")
+        token = create_token(cluster)
         for host in hosts:
             print(f"{host.name}, {title}", flush=True)
             print(f"    {Trial(cluster, token, host).run()}", flush=True)
