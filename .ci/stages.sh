@@ -258,10 +258,18 @@ need_clients() {
     echo '{"type": "module"}' >"$clients/package.json"
     npm_download install --prefix "$clients" "$clients"/*.tgz
     cp -r "$source/node_modules/zod" "$clients/node_modules"
-    cp clients/python/tests/*.py "$source"/tests/* tests/clients/typed-values.json "$clients"
-    (cd "$clients" && "$source/node_modules/.bin/tsc" --strict --target es2022 --module nodenext --skipDefaultLibCheck \
-        --typeRoots "$source/node_modules/@types" --types node ./*.ts)
+    cp tests/clients/typed-values.json "$clients"
+    copy_client_tests "$root" "$clients"
 }
+
+# copy_client_tests CHECKOUT DIRECTORY: also compiles them. The directory must be $clients or below it.
+copy_client_tests() (
+    local tools=$root/clients/typescript/node_modules
+    cp "$1"/clients/python/tests/*.py "$1"/clients/typescript/tests/* "$2"
+    cd "$2"
+    "$tools/.bin/tsc" --strict --target es2022 --module nodenext --skipDefaultLibCheck \
+        --typeRoots "$tools/@types" --types node ./*.ts
+)
 
 # What the tests in tests/processes run beside mmapd.
 need_fault_tools() {
