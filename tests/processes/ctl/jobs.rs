@@ -276,10 +276,11 @@ fn the_dynamic_loader_can_start_mmapctl() {
 #[test]
 fn a_failed_release_does_not_wait_for_the_lease() {
     let (mut cluster, ctl, dir) = setup();
-    let child = under_lock(&ctl, dir.path(), &["--ttl=1h", "--timeout=5s"], WORKER);
+    let script = format!("{WORKER}; exit 7");
+    let child = under_lock(&ctl, dir.path(), &["--ttl=1h", "--timeout=5s"], &script);
     cluster.nodes[0].kill();
     take(dir.path(), "pid");
-    assert_eq!(ended(child, dir.path()).0, UNAVAILABLE);
+    assert_eq!(ended(child, dir.path()).0, Some(7));
 }
 
 #[test]
