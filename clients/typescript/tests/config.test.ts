@@ -32,7 +32,8 @@ withNode("config keeps the last good value, also with an async schema", async (d
   const errors: InvalidConfigError[] = [];
   await db.put("app/port", 1);
   const config = await db.config("app", {
-    schema: schema.refine(() => db.txn({})),
+    // Zod calls this twice and drops the first promise, whose request may outlast the client.
+    schema: schema.refine(() => db.txn({}).catch(() => false)),
     onChange: ({ port }) => ports.push(port),
     onError: (error) => errors.push(error),
   });
