@@ -115,6 +115,11 @@ class Cluster(ManagedCluster):
         text = self.at(node).request("GET", "/metrics")[1].decode()
         return float(re.findall(rf"(?m)^{name} (\S+)", text)[0])
 
+    def start_binary(self, node: int, binary: Path, settings: Mapping[str, str]) -> None:
+        self.binaries[node] = binary
+        self.node_settings[node] = settings
+        self.start(node)
+
     def stop(self, node: int, how: signal.Signals) -> None:
         self.check_intact(node)
         process = self.processes[node]

@@ -55,9 +55,7 @@ class Upgrade:
         # Writes during a slow check would make the node replace these files with a snapshot.
         with self.load.paused():
             self.cluster.command(binary, "check", *self.cluster.arguments(node))
-        self.cluster.binaries[node] = binary
-        self.cluster.node_settings[node] = settings or {}
-        self.cluster.start(node)
+        self.cluster.start_binary(node, binary, settings or {})
 
     def check(self, phase: str, *, is_final: bool = False) -> None:
         cluster, load = self.cluster, self.load

@@ -39,7 +39,7 @@ def main() -> None:
 
     on_current: list[Host] = []
     on_released: list[Host] = []
-    released: list[Host] = []
+    old_clients: list[Host] = []
     for language in [options.language] if options.language else PACKAGES:
         module = importlib.import_module(f"tests.clients.hosts.{language}")
         on_current += module.hosts(*paths(language, options.packages, "hosts"))
@@ -47,18 +47,18 @@ def main() -> None:
             on_released.append(module.plain(*paths(language, options.packages, "plain")))
         if options.released_packages:
             host = module.plain(*paths(language, options.released_packages, "released"))
-            released.append(replace(host, name=f"{host.name} with the released package"))
+            old_clients.append(replace(host, name=f"{host.name} with the released package"))
 
-    runs = [(partial(check, "on this server", options.mmapd), on_current + released)]
+    runs = [(partial(check, "on this server", options.mmapd), on_current + old_clients)]
     if options.released_server:
         runs += [(partial(check, "on the released server", options.released_server), on_released),
-                 (partial(check_upgrade, options.mmapd, options.released_server), on_released + released)]
+                 (partial(check_upgrade, options.mmapd, options.released_server), on_released + old_clients)]
     passed = 0
     for run, hosts in runs:
         if chosen := [host for host in hosts if os.environ.get("HOST", "") in host.name]:
             run(chosen)
             passed += len(chosen)
-    assert passed, f"HOST matches none of {[host.name for host in on_current + on_released + released]}"
+    assert passed, f"HOST matches none of {[host.name for host in on_current + on_released + old_clients]}"
     print(f"{passed} hosts passed")
 
 

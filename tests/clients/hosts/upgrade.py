@@ -26,10 +26,10 @@ def check_upgrade(current: Path, previous: Path, hosts: Sequence[Host]) -> None:
         for step, binary, settings in [("held", current, HOLD), ("rolled back", previous, {}), ("upgraded", current, {})]:
             for node in NODES:
                 cluster.stop(node, signal.SIGTERM)
-                cluster.binaries[node] = binary
-                cluster.node_settings[node] = settings
-                cluster.start(node)
+                cluster.start_binary(node, binary, settings)
                 phase(f"{step} {node}")
+        # While the upgrade is held, `knows_rules` is the previous feature version.
+        wait_for(lambda: not cluster.status(0)["upgrade_held"], "the upgrade is not held", PATIENCE)
         rules = cluster.status(0)["knows_rules"]
         wait_for(lambda: cluster.status(0)["rules"] == rules, f"feature version {rules} is active", PATIENCE)
         phase("final")
