@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{ResponseFuture, Routes, Streams};
+use crate::request::extract::content_length;
 
 /// The limits on the discarded body, and on the response's delay.
 const LENGTH_MAX: u64 = 16 << 20;
@@ -51,8 +52,8 @@ where
 
 /// With `Expect`, the client holds the body back. gRPC requests have no length.
 fn has_short_body(headers: &HeaderMap) -> bool {
-    let length = headers.get(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
-    length.is_some_and(|it: u64| it <= LENGTH_MAX) && !headers.contains_key(header::EXPECT)
+    content_length(headers).is_some_and(|it| it <= LENGTH_MAX)
+        && !headers.contains_key(header::EXPECT)
 }
 
 async fn discard(mut body: impl HttpBody + Unpin) {

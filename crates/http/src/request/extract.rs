@@ -223,6 +223,10 @@ pub async fn body(
     Ok(reader.finish())
 }
 
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
 /// Reads a body in the parts in which it arrives.
 pub(crate) struct BodyReader {
     /// `None`: it has ended.
@@ -237,8 +241,7 @@ pub(crate) struct BodyReader {
 
 impl BodyReader {
     pub(crate) fn new(headers: &HeaderMap, body: Body, limit: u64, http: &Http) -> Self {
-        let length = headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|value| value.to_str().ok()?.parse().ok());
+        let length = content_length(headers);
         let (deadline, earlier) = (Instant::now() + http.body_timeout, BytesMut::new());
         Self { body: Some(body), length, limit, deadline, last: Bytes::new(), earlier }
     }
