@@ -249,7 +249,7 @@ fn transactions_leases_and_locks() {
     let shown = ctl.json(&["lease", "show", lease]);
     assert_eq!((&shown["ttl"], &shown["keys"]), (&json!("1h"), &json!(1)));
     assert_eq!(shown["attached"][0]["key"], "worker/1");
-    assert_eq!(ctl.json_lines(&["lease", "ls"]).len(), 1);
+    assert_eq!(ctl.json_lines(&["lease", "list"]).len(), 1);
     ctl.says(&["lease", "keepalive", lease]);
     assert_eq!(ctl.says(&["lease", "revoke", lease]), "1 key removed\n");
     assert_eq!(ctl.fails(&["get", "worker/1"]).0, NOT_FOUND);
@@ -261,7 +261,7 @@ fn transactions_leases_and_locks() {
     let fence = format!("jobs:{token}");
     ctl.says(&["put", "jobs/last", "1", "--fence", &fence]);
     assert_eq!(ctl.json(&["lock", "show", "jobs"])["holder"]["owner"], "me");
-    assert_eq!(ctl.json_lines(&["lock", "ls"])[0]["name"], "jobs");
+    assert_eq!(ctl.json_lines(&["lock", "list"])[0]["name"], "jobs");
     let (code, why) = ctl.fails(&["lock", "run", "jobs", "--wait", "1s", "--", "true"]);
     assert_eq!(code, PRECONDITION, "{why}");
     ctl.says(&["lock", "release", "jobs", &token]);

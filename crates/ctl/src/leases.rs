@@ -48,6 +48,7 @@ pub enum Lease {
         id: u64,
     },
     /// List all leases.
+    #[command(visible_alias = "list")]
     Ls,
 }
 
@@ -155,6 +156,7 @@ pub enum Lock {
         name: OsString,
     },
     /// List all held locks.
+    #[command(visible_alias = "list")]
     Ls,
 }
 
