@@ -212,7 +212,7 @@ impl Cache {
         clock::now().saturating_sub(current_at)
     }
 
-    /// Why the cache cannot follow the cluster, if its last attempt failed.
+    /// Why the cache cannot follow the cluster, such as a lost quorum or a rejected token.
     #[must_use]
     pub fn error(&self) -> Option<Arc<Error>> {
         self.state.borrow().error.clone()
@@ -264,7 +264,7 @@ async fn list(client: &Client, prefix: &Bytes) -> Result<State, Error> {
 
 async fn maintain(client: Client, prefix: Bytes, state: Publisher) -> Result<(), Error> {
     loop {
-        let listed = match follow(&client, &prefix, &state.0).await {
+        let listed = match follow(&client, &prefix, &state).await {
             Err(error) if !error.is("compacted") => Err(error),
             Ok(()) | Err(_) => list(&client, &prefix).await,
         };
@@ -279,26 +279,33 @@ async fn maintain(client: Client, prefix: Bytes, state: Publisher) -> Result<(),
 }
 
 /// Applies changes. Returns `Ok` if the store is behind the cache, because its data was replaced.
-async fn follow(
-    client: &Client,
-    prefix: &Bytes,
-    state: &watch::Sender<State>,
-) -> Result<(), Error> {
-    let after = state.borrow().snapshot.revision;
-    let origin = state.borrow().snapshot.cluster.clone();
+async fn follow(client: &Client, prefix: &Bytes, state: &Publisher) -> Result<(), Error> {
+    let after = state.0.borrow().snapshot.revision;
+    let origin = state.0.borrow().snapshot.cluster.clone();
     let mut watch = client.watch().prefix(prefix).after_at(after, origin).start().await?;
     // The oldest probe whose revision the watch has not reached.
     let mut pending: Option<Probe> = None;
+    // The watch's revision at the last probe, if that failed. A node without a quorum still sends
+    // messages, so only a new revision or a successful probe clears the error.
+    let mut stalled_at = None;
     loop {
         let event = watch.step().await?;
-        let probe = watch.probe.take();
+        let revision = watch.revision();
+        let probe = match watch.probe.take().transpose() {
+            Ok(probe) => probe,
+            Err(error) => {
+                stalled_at = Some(revision);
+                state.fail(error);
+                continue;
+            }
+        };
+        stalled_at.take_if(|it| probe.is_some() || *it != revision);
         if probe.is_some_and(|it| it.revision < it.position) {
             return Ok(());
         }
         pending = pending.or(probe);
-        let revision = watch.revision();
-        state.send_modify(|state| {
-            if state.error.take().is_some() || event.is_some() {
+        state.0.send_modify(|state| {
+            if state.error.take_if(|_| stalled_at.is_none()).is_some() || event.is_some() {
                 state.changes += 1;
             }
             for change in event.into_iter().flat_map(|it| it.changes) {

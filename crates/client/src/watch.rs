@@ -177,8 +177,8 @@ pub struct Watch {
     failures: u32,
     /// Until then, a rejection of the credentials is final.
     has_started: bool,
-    /// The latest successful probe, until a cache takes it.
-    pub(super) probe: Option<Probe>,
+    /// The latest probe that succeeded or found its node unavailable, until a cache takes it.
+    pub(super) probe: Option<Result<Probe, Error>>,
 }
 
 /// The result of a linearizable read of the store's revision.
@@ -205,6 +205,11 @@ async fn probe(
     let call = Call::new(Method::POST, "/v1/txn", Kind::Read).json(&serde_json::json!({}));
     let answer = client.answer_of(node, call.origin(Use::Position, origin)).await?;
     Ok(Probe { asked: answer.asked, position, revision: answer.read::<Read>()?.revision })
+}
+
+/// A rate limit does not count, because another node would apply it too.
+fn shows_unavailable_node(error: &Error) -> bool {
+    error.is_retryable() && error.problem().is_none_or(|it| it.status != 429)
 }
 
 /// A connection to one node.
@@ -277,14 +282,13 @@ impl Watch {
         tokio::select! {
             biased;
             probe = Task::finish(&mut stream.probing) => {
-                self.probe = probe.as_ref().ok().copied();
-                // Another node would apply the same rate limit.
-                let is_limited = |error: &Error| error.problem().is_some_and(|it| it.status == 429);
-                let has_failed = |error: &Error| error.is_retryable() || error.is(OTHER_CLUSTER);
-                if probe.is_err_and(|error| has_failed(&error) && !is_limited(&error)) {
+                let is_other_cluster = probe.as_ref().is_err_and(|error| error.is(OTHER_CLUSTER));
+                let is_unavailable = probe.as_ref().is_err_and(shows_unavailable_node);
+                if is_other_cluster || is_unavailable {
                     self.client.endpoints().switch_from(stream.node);
                     self.fallback = self.stream.take();
                 }
+                self.probe = (probe.is_ok() || is_unavailable).then_some(probe);
             }
             _ = stream.hangs.changed() => self.fallback = self.stream.take(),
             () = sleep_until(stream.next_probe), if !is_probing => {

@@ -101,6 +101,31 @@ fn cache_leaves_a_node_that_another_request_finds_hung() -> Result<(), Error> {
 }
 
 #[test]
+fn cache_keeps_its_error_until_the_quorum_returns() -> Result<(), Error> {
+    let mut cluster = Cluster::start(2, "");
+    cluster.leader_after(0);
+    let client = Client::builder([format!("http://{}", cluster.nodes[0].addr)]);
+    let client = client.timeout(seconds(1)).idle_timeout(seconds(3)).deadline(HOUR).build()?;
+    run(async {
+        client.put("key", "value").await?;
+        let mut cache = client.cache("").await?;
+        cluster.nodes[1].kill();
+        // The survivor accepts a new stream after each failed probe.
+        let mut errors_in_a_row = 0;
+        while errors_in_a_row < 3 {
+            cache.changed().await;
+            errors_in_a_row = cache.error().map_or(0, |_| errors_in_a_row + 1);
+        }
+        assert_eq!(cache.snapshot().get("key").expect("the key").value, "value");
+        cluster.nodes[1].spawn();
+        while cache.error().is_some() {
+            cache.changed().await;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn proxy_errors_are_retried_only_at_an_endpoint_that_has_worked() -> Result<(), Error> {
     let (server, _) = alone();
     run(async {
