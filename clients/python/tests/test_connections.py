@@ -144,6 +144,19 @@ def test_watches_and_waiters_outlast_a_late_token_but_not_a_revoked_one(mmapd_no
             assert isinstance(last.exception(), mmapd.Unauthenticated)
 
 
+def test_a_failed_probe_does_not_hide_a_rejected_token(mmapd_node: Node, proxy: Proxy) -> None:
+    proxy.swallow = b"/v1/txn"
+    with (
+        httpx.Client(base_url=mmapd_node.url, trust_env=False) as http,
+        mmapd.Client(proxy.url, token=lambda: "", timeout=0.5, idle_timeout=3, deadline=600) as db,
+    ):
+        token = http.post("/v1/auth/tokens", json={"name": "a", "roles": ["root"]}).json()["token"]
+        cache = db.cache("")
+        until(lambda: proxy.swallowed and isinstance(cache.error, mmapd.Unavailable))
+        http.put("/v1/auth", json={"enabled": True}, headers={"authorization": f"Bearer {token}"}).raise_for_status()
+        until(lambda: isinstance(cache.error, mmapd.Unauthenticated))
+
+
 def test_replaced_certificates_are_used(proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def replace() -> None:
         """One self-signed certificate serves as the CA, and identifies both sides."""

@@ -6,6 +6,7 @@ import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { ClientRequest } from "node:http";
 import { afterEach, mock } from "node:test";
 import { promisify } from "node:util";
+import { UnauthenticatedError, UnavailableError } from "mmapd";
 import { client, startProxy, until, withNode } from "./support.js";
 
 afterEach(() => mock.restoreAll());
@@ -44,6 +45,22 @@ withNode("probes follow their own timer, and a failed one moves the cache", asyn
   first.drops = 2;
   timers[5].fire();
   await until(() => second.requests.join().includes("watch"));
+});
+
+withNode("a failed probe does not hide a rejected token", async (_, url) => {
+  const change = (method: string, path: string, body: object, headers = {}) =>
+    fetch(`${url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
+  const { token } = await (await change("POST", "/tokens", { name: "a", roles: ["root"] })).json();
+  const timers = probeTimers();
+  const failing = (target: string, init: RequestInit) =>
+    target.includes("/txn") ? Promise.reject(new TypeError("fetch failed")) : fetch(target, init);
+  await using db = client(url, { idleTimeout, deadline: 600_000, token: () => "", fetch: failing });
+  const cache = await db.cache("");
+  await until(() => timers.length);
+  timers[0].fire();
+  await until(() => cache.error instanceof UnavailableError);
+  assert.ok((await change("PUT", "", { enabled: true }, { authorization: `Bearer ${token}` })).ok);
+  await until(() => cache.error instanceof UnauthenticatedError);
 });
 
 withNode("a stream may overtake a probe", async (other, url) => {

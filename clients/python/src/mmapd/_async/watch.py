@@ -69,7 +69,9 @@ class Feed:
 
     @property
     def error(self) -> Error | None:
-        return self._probe_error or self._stream_error
+        # A lost quorum explains an unavailable node, but not a rejected token or certificate.
+        error = self._stream_error
+        return error if error and not isinstance(error, Unavailable) else self._probe_error or error
 
     @property
     def current_at(self) -> float:
