@@ -90,6 +90,7 @@ RELEASED: dict[str, tuple[list[dict[str, Any]], str]] = {
         {"access": ACCESS, "recovery": {"cluster": "ab@1", "archive": "s3://a/b"}, "serviceAccount": {"create": True}},
         {"replicas": 1, "recovery": {"file": "db", "volume": {"emptyDir": {}}}},
     ], "auth.kubernetes_credentials auth.kubernetes_url auth.optional backup.restore_from cluster.recover"),
+    "0.6.0": ([{"access": ACCESS, "jobs": {"resources": {"limits": {"cpu": "100m"}}}}], ""),
 }
 Objects = dict[tuple[str, str], Any]
 
