@@ -258,7 +258,6 @@ need_clients() {
     echo '{"type": "module"}' >"$clients/package.json"
     npm_download install --prefix "$clients" "$clients"/*.tgz
     cp -r "$source/node_modules/zod" "$clients/node_modules"
-    cp tests/clients/typed-values.json "$clients"
     copy_client_tests "$root" "$clients"
 }
 
@@ -266,9 +265,22 @@ need_clients() {
 copy_client_tests() (
     local tools=$root/clients/typescript/node_modules
     cp "$1"/clients/python/tests/*.py "$1"/clients/typescript/tests/* "$2"
+    find "$1/tests/clients" -maxdepth 1 -name '*.json' -exec cp -t "$2" {} +
     cd "$2"
     "$tools/.bin/tsc" --strict --target es2022 --module nodenext --skipDefaultLibCheck \
         --typeRoots "$tools/@types" --types node ./*.ts
+)
+
+# with_clients COMMAND...: runs it with the installed packages and the server's binaries.
+with_clients() {
+    PATH=${mmapd%/*}:$venv:$PATH PYTHONPATH=$clients/site PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTEST_ADDOPTS='-p mmapd' "$@"
+}
+
+# run_client_tests DIRECTORY: the directory is from `copy_client_tests`.
+run_client_tests() (
+    cd "$1"
+    with_clients node --test --test-reporter=spec ./*.test.js
+    with_clients pytest -q -W error --confcutdir . ./test_*.py
 )
 
 # What the tests in tests/processes run beside mmapd.
