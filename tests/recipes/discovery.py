@@ -1,7 +1,6 @@
 """Runs docs/recipes/discovery.md with Traefik, Prometheus and CoreDNS:  python3 -m tests.recipes.discovery MMAPD"""
 
 import json
-import shutil
 import subprocess
 import sys
 import threading
@@ -101,12 +100,8 @@ def main(binary: str) -> None:
         site.unpack("discovery.md")
         site.administer("roles.sh")
         site.administer("router.sh")
-        for role, verb in ("web", "write"), ("follower", "read"):
-            site.ctl("role", "grant", role, f"--verbs={verb}", "--prefix=/skydns/")
-        web, follower = site.create_token("web"), site.create_token("follower")
-        site.command("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=web",
-                     "-keyout", "site.key", "-out", "site.pem")
-        shutil.copy(site.ca, site.folder)
+        site.administer("srv-roles.sh")
+        web, follower = site.create_token("web"), site.administer("credentials.sh").strip()
         for file in site.folder / "traefik.yml", site.folder / "Corefile.srv":
             file.write_text(file.read_text().replace("TOKEN", follower))
         with (site.folder / "traefik.yml").open("a") as config:

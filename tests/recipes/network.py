@@ -56,8 +56,8 @@ class Site(Cluster):
         for name, text in BLOCK.findall((ROOT / "docs/recipes" / page).read_text()):
             (self.folder / name).write_text(text)
 
-    def administer(self, script: str) -> None:
-        run("sh", "-e", script, cwd=self.folder, env=self.env | self.login())
+    def administer(self, script: str) -> str:
+        return run("sh", "-e", script, cwd=self.folder, env=self.env | self.login())
 
     def launch(self, command: str, token: str = "", directory: str = ".", **variables: str) -> Program:
         env = self.env | self.login() | {"MMAPD_TOKEN": token} | variables
