@@ -27,7 +27,7 @@ const QUIET: Duration = Duration::from_millis(200);
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// How often local changes are undone, and a failed command is retried.
 const RECHECK: Duration = Duration::from_secs(10);
-/// The pause after an error, before the prefix is listed again.
+/// The pause after an error.
 const RECONNECT: Duration = Duration::from_secs(1);
 /// How often a running command is reported.
 const SLOW: Duration = Duration::from_secs(30);
@@ -250,24 +250,24 @@ impl SyncDirectory {
 }
 
 /// Publishes a cache of the prefix at each change. It waits out an outage, and returns only if a retry
-/// cannot help. It starts a new cache after an error, because the cluster may have been set up anew.
+/// cannot help.
 async fn follow(client: Client, prefix: Bytes, keys: Sender<Option<Cache>>) -> Failure {
+    let mut cache: Option<Cache> = None;
     let mut has_warned = false;
     loop {
-        let error = match client.cache(&prefix).await {
-            Ok(mut cache) => {
-                if std::mem::take(&mut has_warned) {
-                    show::aside("the cluster responds again");
-                }
-                loop {
-                    keys.send_replace(Some(cache.clone()));
-                    cache.changed().await;
-                    if let Some(error) = cache.error() {
-                        break Error::clone(&error);
-                    }
-                }
+        let error = match &mut cache {
+            Some(cache) => {
+                cache.changed().await;
+                cache.error().as_deref().cloned()
             }
-            Err(error) => error,
+            None => client.cache(&prefix).await.map(|listed| cache = Some(listed)).err(),
+        };
+        let Some(error) = error else {
+            if std::mem::take(&mut has_warned) {
+                show::aside("the cluster responds again");
+            }
+            keys.send_replace(cache.clone());
+            continue;
         };
         if !error.is("compacted") {
             // A proxy's error page is an unexpected response.
@@ -278,6 +278,8 @@ async fn follow(client: Client, prefix: Bytes, keys: Sender<Option<Cache>>) -> F
                 show::aside(&format!("{error}; keeping the files, and retrying"));
             }
         }
+        // Servers older than 0.5.0 send no cluster ID, so a cache may miss that they were reinstalled.
+        cache.take_if(|it| it.snapshot().cluster().is_none());
         sleep(RECONNECT).await;
     }
 }

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::apply::write;
-use super::support::process::{Cluster, wait};
+use super::support::process::{Cluster, metric, wait};
 use super::{Ctl, FAILURE, USAGE, text};
 use crate::archive::has;
 
@@ -292,6 +292,39 @@ fn it_follows_changes_through_a_failover_an_outage_and_a_compaction() {
     kill_process(pid, Signal::TERM).expect("a child of ours");
     assert!(wait("it exits", || daemon.0.try_wait().expect("a child of ours")).success());
     assert_eq!(site.read("runs").as_deref(), Some("11\n22\n2\n33\n"));
+}
+
+#[test]
+fn after_an_outage_it_lists_the_keys_again_only_in_another_cluster() {
+    const LISTINGS: &str =
+        r#"mmapd_http_requests_total{route="/v1/keys",method="GET",status="200"}"#;
+    let mut cluster = Cluster::start(1, "");
+    let site = Site::of(&cluster);
+    site.put("a", "1");
+    site.put("b", "1");
+    let daemon = site.start("true");
+    site.wait_for("out/b", "1");
+
+    cluster.nodes[0].kill();
+    site.wait_for("log", "keeping the files, and retrying\n");
+    cluster.start_all();
+    site.put("a", "2");
+    site.wait_for("out/a", "2");
+    assert_eq!(metric(cluster.nodes[0].addr, LISTINGS), None);
+
+    cluster.nodes[0].kill();
+    site.wait_for("log", "keeping the files, and retrying\n");
+    let pid = Pid::from_child(&daemon.0);
+    crate::support::process::send_signal(pid, Signal::STOP);
+    reinstall(&mut cluster);
+    // The new cluster's revision overtakes the old one.
+    for value in 0..=20 {
+        site.put("a", &value.to_string());
+    }
+    kill_process(pid, Signal::CONT).expect("a child of ours");
+    site.wait_for("out/a", "20");
+    wait("the old file is deleted", || site.read("out/b").is_none().then_some(()));
+    wait("the listing is counted", || metric(cluster.nodes[0].addr, LISTINGS));
 }
 
 #[test]
