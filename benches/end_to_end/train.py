@@ -28,7 +28,7 @@ from watch import Burst
 from writes import batches
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
-from deploy.packages.build import cargo_environment
+from deploy.packages.build import compile_static
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PROFILE = ROOT / "target/mmapd.profdata"
@@ -44,9 +44,7 @@ class TrainingMmapd(SecuredMmapd):
 
 
 def build(flag: str, target: Path) -> Path:
-    """deploy/packages/build.py has the same command. With another one, functions may get other names."""
-    env = {**cargo_environment(), "CARGO_TARGET_DIR": str(target), "CARGO_ENCODED_RUSTFLAGS": flag}
-    subprocess.run(["cargo", "rustc", "--profile", "dist", "--locked", "--bin", "mmapd"], cwd=ROOT, env=env, check=True)
+    compile_static("mmapd", "dist", flag, target)
     return target / "dist/mmapd"
 
 
@@ -179,7 +177,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
     # The folder is for the counts of build scripts, which nobody reads.
     train(build(f"-Cprofile-generate={counting}/unused", counting), grpc, profdata)
-    print(build(f"-Cprofile-use={PROFILE}", ROOT / "target"))
+    print(build(f"-Cprofile-use={PROFILE.resolve()}", ROOT / "target"))
 
 
 if __name__ == "__main__":

@@ -124,10 +124,23 @@ def current_commit() -> str:
     return run("git", "rev-parse", "HEAD").strip() + ("-changed" if changed else "")
 
 
-def cargo_environment() -> dict[str, str]:
-    """train.py uses it too, because cargo would compile most crates again if a variable differed."""
-    return {**os.environ, "MMAPD_COMMIT": current_commit(), "CARGO_TARGET_DIR": str(ROOT / "target"),
+def cargo_environment(target: pathlib.Path = ROOT / "target") -> dict[str, str]:
+    return {**os.environ, "MMAPD_COMMIT": current_commit(), "CARGO_TARGET_DIR": str(target),
             "CARGO_INCREMENTAL": "0", "REQUIRE_DASHBOARD": "1"}
+
+
+def compile_static(name: str, profile: str, flag: str | None, target: pathlib.Path = ROOT / "target") -> str:
+    """Builds a static binary, with the rustc flag for all crates. Returns cargo's JSON messages.
+
+    train.py uses it too. With another command, cargo would compile again, and functions might not match the PGO profile.
+    """
+    env = cargo_environment(target)
+    if flag:
+        env["CARGO_ENCODED_RUSTFLAGS"] = flag
+    # The flags after `--` apply only to the last crate, so the others are not compiled again.
+    return run("cargo", "rustc", "--profile", profile, "--locked", "--bin", name,
+               "--message-format", "json-render-diagnostics", "--",
+               "-C", "target-feature=+crt-static", "-C", "strip=none", env=env)
 
 
 def build(profile: str, trained: pathlib.Path | None, folder: pathlib.Path) -> str:
@@ -136,9 +149,9 @@ def build(profile: str, trained: pathlib.Path | None, folder: pathlib.Path) -> s
     Returns the licences of the libraries in the dashboard.
     """
     made = ROOT / "target" / ("debug" if profile == "dev" else profile)
-    env = cargo_environment()
+    flag = None
     if trained:
-        env["CARGO_ENCODED_RUSTFLAGS"] = f"-Cprofile-use={trained.resolve()}"
+        flag = f"-Cprofile-use={trained.resolve()}"
         shutil.copy(trained, OUT / "mmapd.profdata")
     for name in PROGRAMS:
         # Cargo puts it where the one with shared libraries is, which tests may still need.
@@ -146,10 +159,7 @@ def build(profile: str, trained: pathlib.Path | None, folder: pathlib.Path) -> s
         if shared.exists():
             shared.rename(kept)
         try:
-            # After `--` stands what counts for the last crate alone: the others are not built again.
-            said = run("cargo", "rustc", "--profile", profile, "--locked", "--bin", name,
-                       "--message-format", "json-render-diagnostics", "--",
-                       "-C", "target-feature=+crt-static", "-C", "strip=none", env=env)
+            said = compile_static(name, profile, flag)
             # A copy, because cargo uses the file again.
             shutil.copy(shared, folder / name)
         finally:
