@@ -31,6 +31,16 @@ def evict(node: Node, lock: mmapd.Lock | mmapd.aio.Lock) -> None:
     httpx.delete(f"{node.url}/v1/locks/{lock.name}?token={lock.token}", trust_env=False).raise_for_status()
 
 
+def root_token(http: httpx.Client, name: str) -> str:
+    return str(http.post("/v1/auth/tokens", json={"name": name, "roles": ["root"]}).json()["token"])
+
+
+def enable_auth(http: httpx.Client, token: str) -> None:
+    """Later requests of `http` also send the token."""
+    http.headers["authorization"] = f"Bearer {token}"
+    http.put("/v1/auth", json={"enabled": True}).raise_for_status()
+
+
 class Proxy(socketserver.ThreadingTCPServer):
     """Forwards TCP to `node`, and can end TLS."""
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from support import Proxy, text, until
+from support import Proxy, enable_auth, root_token, text, until
 
 import mmapd
 from mmapd.testing import Node
@@ -84,11 +84,8 @@ def test_errors_of_a_proxy_are_retried_once_it_has_worked(proxy: Proxy) -> None:
 
 def test_a_replaced_token_is_used_at_once(mmapd_node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with httpx.Client(base_url=mmapd_node.url, trust_env=False) as http:
-        old, new = (
-            http.post("/v1/auth/tokens", json={"name": name, "roles": ["root"]}).json()["token"] for name in "ab"
-        )
-        http.headers["authorization"] = f"Bearer {new}"
-        http.put("/v1/auth", json={"enabled": True}).raise_for_status()
+        old, new = root_token(http, "a"), root_token(http, "b")
+        enable_auth(http, new)
         file = tmp_path / "token"
         file.write_text(old)
         with (
@@ -116,12 +113,9 @@ def test_watches_and_waiters_outlast_a_late_token_but_not_a_revoked_one(mmapd_no
         )
 
     with httpx.Client(base_url=mmapd_node.url, trust_env=False) as http:
-        first, other = (
-            http.post("/v1/auth/tokens", json={"name": name, "roles": ["root"]}).json()["token"] for name in "ab"
-        )
+        first, other = root_token(http, "a"), root_token(http, "b")
         token = first
-        http.headers["authorization"] = f"Bearer {other}"
-        http.put("/v1/auth", json={"enabled": True}).raise_for_status()
+        enable_auth(http, other)
         with (
             ThreadPoolExecutor() as pool,
             mmapd.Client(mmapd_node.url, token=other) as admin,
@@ -150,10 +144,10 @@ def test_a_failed_probe_does_not_hide_a_rejected_token(mmapd_node: Node, proxy: 
         httpx.Client(base_url=mmapd_node.url, trust_env=False) as http,
         mmapd.Client(proxy.url, token=lambda: "", timeout=0.5, idle_timeout=3, deadline=600) as db,
     ):
-        token = http.post("/v1/auth/tokens", json={"name": "a", "roles": ["root"]}).json()["token"]
+        token = root_token(http, "a")
         cache = db.cache("")
         until(lambda: proxy.swallowed and isinstance(cache.error, mmapd.Unavailable))
-        http.put("/v1/auth", json={"enabled": True}, headers={"authorization": f"Bearer {token}"}).raise_for_status()
+        enable_auth(http, token)
         until(lambda: isinstance(cache.error, mmapd.Unauthenticated))
 
 

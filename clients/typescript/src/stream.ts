@@ -61,7 +61,8 @@ export class ChangeStream {
   get error(): MmapdError | undefined {
     // A lost quorum explains an unavailable node, but not a rejected token or certificate.
     const error = this.#connectionError;
-    return error && !(error instanceof UnavailableError) ? error : (this.#probeError ?? error);
+    if (error && !(error instanceof UnavailableError)) return error;
+    return this.#probeError ?? error;
   }
 
   /** Yields progress messages as events without changes. The deadline applies only until the first event. */

@@ -72,7 +72,9 @@ class Feed:
     def error(self) -> Error | None:
         # A lost quorum explains an unavailable node, but not a rejected token or certificate.
         error = self._stream_error
-        return error if error and not isinstance(error, Unavailable) else self._probe_error or error
+        if error and not isinstance(error, Unavailable):
+            return error
+        return self._probe_error or error
 
     @property
     def current_at(self) -> float:
