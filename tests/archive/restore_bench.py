@@ -1,7 +1,7 @@
 """Restores a day of small log objects from a distant bucket:  python3 -m tests.archive.restore_bench PATH_TO_MMAPD
 
 A node uploads at most ten objects per second, so this splits its log into one object per write, as described in
-FORMATS.md. Fails if the restore takes more than a minute.
+FORMATS.md. It prints the time, and fails if the restore does not read ahead of a delayed object.
 """
 
 import argparse
@@ -11,6 +11,7 @@ import resource
 import struct
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +23,7 @@ from tests.archive.proxy import Proxy, Request
 from tests.support.commands import run
 from tests.support.nodes import Mmapd
 
-SECONDS_MAX = 60
+READ_AHEAD_MIN = 32
 FILER_PORT = 8888
 THREADS = 16
 FRAME_HEADER = struct.Struct("<4xIQ8xQ16x")
@@ -94,12 +95,21 @@ def create_archive(binary: Path, directory: Path, writes: int, recipient: str) -
             yield f"/buckets/backups/day/{path.parent.relative_to(directory)}/{name}", content
 
 
-def timed_restore(binary: Path, writes: int, latency: float, options: list[str]) -> float:
-    reads = []
+def timed_restore(binary: Path, writes: int, latency: float, options: list[str]) -> None:
+    reads: list[tuple[float, str]] = []
+    new_read = threading.Condition()
+    reads_ahead = False
 
     def note(request: Request) -> None:
-        if request.action == "GET":
-            reads.append(time.monotonic())
+        """Delays one object in the middle of the log until enough later ones have been requested."""
+        nonlocal reads_ahead
+        if request.action != "GET":
+            return
+        with new_read:
+            reads.append((time.monotonic(), request.key))
+            new_read.notify()
+            if len(reads) == writes // 2:
+                reads_ahead = new_read.wait_for(lambda: sum(key > request.key for _, key in reads) >= READ_AHEAD_MIN, 20)
 
     cluster = Mmapd(binary)
     with Proxy() as proxy:
@@ -114,8 +124,8 @@ def timed_restore(binary: Path, writes: int, latency: float, options: list[str])
         assert read(cluster, "/v1/keys?count_only")["count"] == writes
     assert len(reads) > writes
     print(f"{len(reads):,} objects at {latency * 1000:.0f} ms per request: {seconds:.1f} s, of which "
-          f"{reads[0] - start:.1f} s for {len(proxy.requests) - len(reads)} listings; {cpu:.1f} s of CPU in mmapd")
-    return seconds
+          f"{reads[0][0] - start:.1f} s for {len(proxy.requests) - len(reads)} listings; {cpu:.1f} s of CPU in mmapd")
+    assert reads_ahead, f"the restore read fewer than {READ_AHEAD_MIN} objects ahead"
 
 
 def main() -> None:
@@ -134,8 +144,7 @@ def main() -> None:
             recipient = run("age-keygen", "-y", directory / "key").strip()
             options.append(f"--identity={directory}/key")
         put_all(FILER_PORT, create_archive(args.binary, directory / "archive", args.objects, recipient))
-        seconds = timed_restore(args.binary, args.objects, args.latency, options)
-    assert seconds <= SECONDS_MAX, f"the restore took more than {SECONDS_MAX} s"
+        timed_restore(args.binary, args.objects, args.latency, options)
 
 
 if __name__ == "__main__":

@@ -39,7 +39,8 @@ try {
     return route.abort();
   });
   const page = await context.newPage();
-  page.setDefaultTimeout(20_000);
+  // The limit only ends a hung test. On a busy machine, rendering all operations is slow.
+  page.setDefaultTimeout(300_000);
   page.on("pageerror", (error) => problems.push(`the page threw: ${error}`));
   page.on("console", (message) => {
     if (message.type() === "error") problems.push(`the console says: ${message.text()}`);
