@@ -128,6 +128,16 @@ fn a_late_read_index_serves_only_the_reads_that_preceded_its_request() {
 }
 
 #[test]
+fn a_read_index_for_a_request_that_was_not_sent_yet_serves_no_read() {
+    let mut one = One::new(3, 1, &[1]);
+    one.hear(2, 1, heartbeat(0));
+    let sent = one.step(Input::Read { token: 7 }, &[]);
+    let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
+    let reply = Message::ReadIndexReply { id: id.wrapping_add(1), index: Some(Index(1)) };
+    assert!(one.host.step(received(2, 1, reply), &[], &mut Vec::new()).reads.is_empty());
+}
+
+#[test]
 fn the_nearest_of_the_most_caught_up_voters_is_the_successor() {
     let mut one = One::new(3, 1, &[]);
     one.elect(3);
