@@ -91,12 +91,18 @@ fn reads_of_a_follower_end_with_its_leader() {
     assert!(matches!(out.reads[..], [(7, ReadOutcome::Refused(_))]), "{:?}", out.reads);
 }
 
-#[test]
-fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
+/// Returns a follower of node 2, and the id of its read index request.
+fn follower_with_pending_read(token: u64) -> (One, u64) {
     let mut one = One::new(3, 1, &[1]);
     one.hear(2, 1, heartbeat(0));
-    let sent = one.step(Input::Read { token: 7 }, &[]);
+    let sent = one.step(Input::Read { token }, &[]);
     let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
+    (one, id)
+}
+
+#[test]
+fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
+    let (mut one, id) = follower_with_pending_read(7);
     let meta = SnapshotMeta { last: at(1, 3), membership: one.host.raft.membership().clone() };
     let input = Input::SnapshotReceived { from: NodeId(2), term: Term(1), meta };
     let out = one.host.step(input, &[], &mut Vec::new());
@@ -108,10 +114,7 @@ fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
 
 #[test]
 fn a_late_read_index_serves_only_the_reads_that_preceded_its_request() {
-    let mut one = One::new(3, 1, &[1]);
-    one.hear(2, 1, heartbeat(0));
-    let sent = one.step(Input::Read { token: 7 }, &[]);
-    let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
+    let (mut one, id) = follower_with_pending_read(7);
     one.step(Input::Read { token: 8 }, &[]);
     let mut confirm_after_retries = |id| {
         for _ in 1..Config::new(NodeId(1), 1).election_ticks {
@@ -129,10 +132,7 @@ fn a_late_read_index_serves_only_the_reads_that_preceded_its_request() {
 
 #[test]
 fn a_read_index_for_a_request_that_was_not_sent_yet_serves_no_read() {
-    let mut one = One::new(3, 1, &[1]);
-    one.hear(2, 1, heartbeat(0));
-    let sent = one.step(Input::Read { token: 7 }, &[]);
-    let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
+    let (mut one, id) = follower_with_pending_read(7);
     let reply = Message::ReadIndexReply { id: id.wrapping_add(1), index: Some(Index(1)) };
     assert!(one.host.step(received(2, 1, reply), &[], &mut Vec::new()).reads.is_empty());
 }
