@@ -218,6 +218,13 @@ impl Cache {
         self.state.borrow().error.clone()
     }
 
+    /// Whether the background task has ended, because it panicked or its runtime was shut down.
+    /// Unlike other errors this is permanent, so create a new cache.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.state.has_changed().is_err()
+    }
+
     /// Waits until the entries or [`Self::error`] may have changed since this method last returned,
     /// or since the cache was created. Several changes may be reported as one. Each clone keeps track
     /// of its own calls. Cancel safe.

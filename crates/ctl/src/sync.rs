@@ -278,9 +278,9 @@ async fn follow(client: Client, prefix: Bytes, keys: Sender<Option<Cache>>) -> F
                 show::aside(&format!("{error}; keeping the files, and retrying"));
             }
         }
-        // Servers older than 0.5.0 send no cluster ID, so a cache may miss that they were reinstalled.
-        cache.take_if(|it| it.snapshot().cluster().is_none());
         sleep(RECONNECT).await;
+        // Servers older than 0.5.0 send no cluster ID, so a cache may miss that they were reinstalled.
+        cache.take_if(|it| it.has_stopped() || it.snapshot().cluster().is_none());
     }
 }
 

@@ -163,7 +163,8 @@ fn client_works_in_a_second_runtime_and_reports_tasks_that_have_stopped() -> Res
     let cache = first.block_on(client.cache(""))?;
     let guard = first.block_on(client.hold("jobs", &LockOptions::default()))?;
     run(client.put("key", "while the first runtime is idle").into_future())?;
+    assert!(!cache.has_stopped());
     drop(first);
-    assert!(cache.error().is_some() && !guard.is_alive());
+    assert!(cache.has_stopped() && cache.error().is_some() && !guard.is_alive());
     run(client.get("key").into_future()).map(drop)
 }
