@@ -208,6 +208,7 @@ impl Renewer {
     /// Moves towards the wanted state, and sleeps until there is more to do. Cancel safe.
     async fn step(&mut self, is_wanted: bool) {
         self.keys.retain(|key| key.state != KeyState::Deleted);
+        let has_warned = self.status.borrow().error.is_some();
         let result = if is_wanted && !self.keys.is_empty() {
             self.refresh().await
         } else if self.lease.is_some() {
@@ -217,6 +218,9 @@ impl Renewer {
         };
         match result {
             Ok(()) => {
+                if has_warned {
+                    log::info!("the registration is now up to date");
+                }
                 self.status.send_modify(|it| it.error = None);
                 let valid_until = self.status.borrow().valid_until;
                 clock::sleep_until(valid_until.saturating_sub(self.ttl * 2 / 3)).await;

@@ -64,8 +64,8 @@ pub(super) fn token(common: &Common) -> Option<String> {
 
 /// Adds the credentials of the options.
 pub(super) fn add(common: &Common, mut builder: Builder) -> Result<Builder, Failure> {
-    if log::set_logger(&WarningLogger).is_ok() {
-        log::set_max_level(log::LevelFilter::Warn);
+    if log::set_logger(&ClientLogger).is_ok() {
+        log::set_max_level(log::LevelFilter::Info);
     }
     // Scripts set an empty variable to mean "no token".
     let token = common.token.as_deref().map(bare).filter(|it| !it.is_empty());
@@ -100,17 +100,18 @@ pub(super) fn read_pem_file(file: &Path) -> Result<Vec<u8>, Failure> {
     Ok(pem)
 }
 
-/// Prints the client's warnings about its files and registrations. Commands report the rest.
-struct WarningLogger;
+/// Prints the client's messages about its files and registrations. Commands report the rest.
+struct ClientLogger;
 
-impl log::Log for WarningLogger {
+impl log::Log for ClientLogger {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
         matches!(metadata.target(), "mmapd_client::reload" | "mmapd_client::registration")
     }
 
     fn log(&self, record: &log::Record<'_>) {
         if self.enabled(record.metadata()) {
-            show::aside(&format!("warning: {}", record.args()));
+            let label = if record.level() <= log::Level::Warn { "warning: " } else { "" };
+            show::aside(&format!("{label}{}", record.args()));
         }
     }
 

@@ -142,12 +142,12 @@ impl Register {
             if health.record(result.is_ok()) {
                 if let Err(why) = result {
                     show::aside(&format!(
-                        "unhealthy, so the keys are withdrawn: {}",
+                        "unhealthy; withdrawing the keys: {}",
                         why.to_sentences()
                     ));
                     registration.withdraw();
                 } else {
-                    show::aside("healthy, so the keys are published");
+                    show::aside("healthy; publishing the keys");
                     registration.publish();
                 }
             }

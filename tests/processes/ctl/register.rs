@@ -69,7 +69,8 @@ fn an_outage_delays_neither_the_start_nor_the_stop() {
     take(dir, "began");
     wait_for_message(dir, "cannot update the registration");
     cluster.nodes[0].start();
-    wait_for_keys(&ctl, 2);
+    wait_for_message(dir, "mmapctl: the registration is now up to date");
+    assert_eq!(ctl.json_lines(&["ls", "web/"]).len(), 2);
     take(dir, "pid");
     assert_eq!(ended(child, dir).0, Some(7));
     wait_for_keys(&ctl, 0);
