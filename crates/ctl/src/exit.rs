@@ -165,9 +165,9 @@ impl From<Error> for Failure {
 }
 
 const START_A_NODE: &str = "If no node is running, `mmapd` starts one. \
-    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or --timeout 30s to wait.";
+    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
 const START_THE_CLUSTER: &str = "Check that the nodes are running. \
-    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or --timeout 30s to wait.";
+    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
 
 /// The option or command that helps with an error.
 fn advice(error: &Error) -> Option<&'static str> {
