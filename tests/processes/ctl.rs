@@ -23,6 +23,7 @@ mod settings;
 mod slips;
 mod standby;
 mod sync;
+mod terminal;
 mod token_command;
 mod undo;
 

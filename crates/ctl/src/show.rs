@@ -163,9 +163,23 @@ pub fn maybe(what: Option<impl ToString>) -> String {
     what.map_or_else(|| "-".into(), |what| what.to_string())
 }
 
-/// The duration, or a dash if there is none.
+/// The duration, or a dash if there is none. Scripts get one number and its unit.
 pub fn duration(time: Option<Duration>) -> String {
-    maybe(time.map(show_duration))
+    let for_people = |time| readable_duration(time).filter(|_| io::stdout().is_terminal());
+    maybe(time.map(|time| for_people(time).unwrap_or_else(|| show_duration(time))))
+}
+
+/// Splits a duration into days, hours, minutes and whole seconds. `None`: it is below a minute.
+fn readable_duration(time: Duration) -> Option<String> {
+    let seconds = Some(time.as_secs()).filter(|seconds| *seconds >= 60)?;
+    let parts = [
+        (seconds / 86_400, 'd'),
+        (seconds / 3_600 % 24, 'h'),
+        (seconds / 60 % 60, 'm'),
+        (seconds % 60, 's'),
+    ];
+    let parts = parts.iter().filter(|(count, _)| *count > 0);
+    Some(parts.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().concat())
 }
 
 /// Prints a table. On a terminal, its headings are bold.
@@ -229,6 +243,16 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_durations_are_split_into_units() {
+        let readable = |millis| readable_duration(Duration::from_millis(millis));
+        assert_eq!(readable(59_999), None);
+        for (millis, text) in [(60_000, "1m"), (3_601_500, "1h1s"), (2_591_999_816, "29d23h59m59s")]
+        {
+            assert_eq!(readable(millis).as_deref(), Some(text));
+        }
+    }
 
     #[test]
     fn columns_fit_their_widest_cell() {

@@ -4,9 +4,9 @@ use std::fs;
 
 use serde_json::{Value as Json, json};
 
-use super::authors::on_terminal;
 use super::support::jwt;
 use super::support::process::Cluster;
+use super::terminal::on_terminal;
 use super::{Ctl, USAGE, text};
 
 fn document(names: &[(&str, &str)]) -> Json {

@@ -1,12 +1,11 @@
 //! Who changed a key: the field `by`, the column `BY`, and `history --prefix`.
 
-use std::process::Command;
-
 use etcd::messages::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 
 use super::support::etcd::{Http2, message};
 use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
+use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, USAGE, text};
 use crate::accounts::{ask, begin, ok, set_secret, set_tokens};
 
@@ -23,16 +22,6 @@ fn rows(table: &str) -> Vec<String> {
         words.collect::<Vec<_>>().join(" ")
     };
     table.lines().skip(1).map(row).collect()
-}
-
-/// What `mmapctl` prints to a pseudoterminal, which util-linux's `script` provides.
-pub(super) fn on_terminal(ctl: &Ctl, args: &str) -> String {
-    let output = Command::new("script")
-        .args(["-qec", &format!("\"$PROGRAM\" {args}"), "/dev/null"])
-        .envs([("PROGRAM", env!("CARGO_BIN_EXE_mmapctl")), ("SHELL", "/bin/sh"), ("NO_COLOR", "1")])
-        .env("MMAPD_ENDPOINTS", ctl.endpoints.join(","))
-        .output();
-    text(&output.expect("script is installed").stdout)
 }
 
 #[test]

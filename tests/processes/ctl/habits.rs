@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::authors::on_terminal;
 use super::support::process::{Cluster, wait, whole_machine};
+use super::terminal::on_terminal;
 use super::{Ctl, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
 
 const PROGRAMS: [&str; 2] = [env!("CARGO_BIN_EXE_mmapctl"), env!("CARGO_BIN_EXE_mmapd")];
@@ -166,4 +166,15 @@ fn measured_dead_member_is_seen_from_any_node() {
     let (code, error) = ctl.fails(&["--timeout=1s", "settings", "set", "storage.quota=5GiB"]);
     assert!(code == UNAVAILABLE && error.contains("`mmapctl health`"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(40));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the options of Linux's `script`")]
+fn a_long_ttl_is_split_into_units_only_on_a_terminal() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    ctl.says(&["lease", "grant", "25h"]);
+    let (shown, piped) = (on_terminal(&ctl, "lease ls"), ctl.says(&["lease", "ls"]));
+    assert!(shown.contains(" 1d1h ") && !shown.contains("ms"), "{shown}");
+    assert!(piped.contains(" 25h "), "{piped}");
 }

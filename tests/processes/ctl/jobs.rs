@@ -10,10 +10,10 @@ use serde_json::Value as Json;
 
 use super::support::process::{Cluster, wait};
 use super::support::timing::no_pauses;
+use super::terminal::terminal_command;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, UNAVAILABLE, USAGE};
 use super::{ended, let_children_receive_sighup, runs, text, under_lock};
 
-const MMAPCTL: &str = env!("CARGO_BIN_EXE_mmapctl");
 /// A worker below a shell. It survives signals, until its file `pid` is deleted.
 const WORKER: &str = r#"echo $PPID >supervisor; echo $$ >shell; trap : USR1; sh -c '
     trap "echo >terminated" TERM; trap "echo >reopened" USR1; echo $$ >pid; echo >began
@@ -206,14 +206,8 @@ fn an_outage_starts_the_grace_and_an_eviction_ends_it() {
 
 /// Starts a shell command on a pseudoterminal. Also returns the terminal's input.
 fn terminal(ctl: &Ctl, dir: &Path, line: &str) -> (Child, ChildStdin) {
-    // A background job of a script would otherwise inherit an ignored SIGINT.
-    let mut script = Command::new("env");
-    script.args(["--default-signal", "script", "-qec", line, "/dev/null"]).current_dir(dir);
-    script.envs([
-        ("MMAPCTL", MMAPCTL),
-        ("MMAPD_ENDPOINTS", &ctl.endpoints[0]),
-        ("SHELL", "/bin/bash"),
-    ]);
+    let mut script = terminal_command(ctl, line);
+    script.current_dir(dir);
     let mut child =
         script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("script runs");
     let keyboard = child.stdin.take().expect("a pipe");
@@ -267,7 +261,13 @@ fn the_dynamic_loader_can_start_mmapctl() {
     let maps = fs::read_to_string("/proc/self/maps").expect("Linux");
     let loader = maps.split_whitespace().find(|it| it.contains("/ld-")).expect("a loader");
     let mut command = Command::new(loader);
-    command.args(["--library-path", "", MMAPCTL, "--endpoint", &ctl.endpoints[0]]);
+    command.args([
+        "--library-path",
+        "",
+        env!("CARGO_BIN_EXE_mmapctl"),
+        "--endpoint",
+        &ctl.endpoints[0],
+    ]);
     command.args(["lock", "run", "jobs", "--", "printf", "[%s]", "a", ""]);
     let output = command.output().expect("it runs");
     assert_eq!(text(&output.stdout), "[a][]", "{output:?}");

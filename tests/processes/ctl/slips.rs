@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
-use super::authors::on_terminal;
 use super::support::process::{Cluster, Node, wait};
+use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::accounts::set_tokens;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::{Value as Json, json};
 
-use super::authors::on_terminal;
 use super::support::process::{Cluster, Node, wait};
+use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::accounts::set_tokens;
 use crate::archive::{Fixture, has};
