@@ -115,7 +115,7 @@ def check(cluster: ManagedCluster, applications: list[Application]) -> None:
     for app in applications:
         app.fallback.unlink()
     restart()
-    expect("start without a quorum", 5433, "old", warning="starts from a stale read")
+    expect("start without a quorum", 5433, "old", warning="because no quorum responded")
 
     cluster.kill(2)
     files = [app.fallback.read_bytes() for app in applications]

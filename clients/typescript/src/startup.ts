@@ -43,8 +43,9 @@ export async function firstContents(
       if (best && saved && saved.origin === best.origin && saved.listing.revision > best.listing.revision) best = saved;
       if (best) {
         const from = best === saved ? "the fallback file" : "a stale read";
+        const cause = best === saved ? "" : ", because no quorum responded";
         transport.log.warn(
-          `${quote(keyText(prefix))} starts from ${from}, at revision ${best.listing.revision}: ${error}`,
+          `${quote(keyText(prefix))} starts from ${from}, at revision ${best.listing.revision}${cause}: ${error}`,
         );
         return { ...best, error };
       }

@@ -34,7 +34,8 @@ async def first_contents(scope: Scope, prefix: Key, saved: Snapshot | None) -> t
                 log.warning("%r starts from the fallback file, at revision %d: %s", prefix, saved.revision, error)
                 return saved, "file", error
             if stale:
-                log.warning("%r starts from a stale read, at revision %d: %s", prefix, stale.revision, error)
+                message = "%r starts from a stale read, at revision %d, because no quorum responded: %s"
+                log.warning(message, prefix, stale.revision, error)
                 return stale, "stale", error
             if now() >= end:
                 raise
