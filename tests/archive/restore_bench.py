@@ -24,6 +24,8 @@ from tests.support.commands import run
 from tests.support.nodes import Mmapd
 
 READ_AHEAD_MIN = 32
+# The delay must end before the restore gives up on the request.
+DELAY_MAX_SECONDS = 20
 FILER_PORT = 8888
 THREADS = 16
 FRAME_HEADER = struct.Struct("<4xIQ8xQ16x")
@@ -100,7 +102,7 @@ def timed_restore(binary: Path, writes: int, latency: float, options: list[str])
     new_read = threading.Condition()
     reads_ahead = False
 
-    def note(request: Request) -> None:
+    def record_and_delay(request: Request) -> None:
         """Delays one object in the middle of the log until enough later ones have been requested."""
         nonlocal reads_ahead
         if request.action != "GET":
@@ -109,12 +111,13 @@ def timed_restore(binary: Path, writes: int, latency: float, options: list[str])
             reads.append((time.monotonic(), request.key))
             new_read.notify()
             if len(reads) == writes // 2:
-                reads_ahead = new_read.wait_for(lambda: sum(key > request.key for _, key in reads) >= READ_AHEAD_MIN, 20)
+                reads_ahead = new_read.wait_for(
+                    lambda: sum(key > request.key for _, key in reads) >= READ_AHEAD_MIN, DELAY_MAX_SECONDS)
 
     cluster = Mmapd(binary)
     with Proxy() as proxy:
         proxy.latency = latency
-        proxy.rule = note
+        proxy.rule = record_and_delay
         cpu_before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         start = time.monotonic()
         run("env", f"AWS_ENDPOINT_URL={proxy.endpoint}", *restore_command(cluster, 0, "s3://backups/day", *options))
