@@ -16,7 +16,8 @@ from tests.support.commands import ROOT, run
 
 def from_crates(work: Path) -> None:
     """Stands in for a registry with a directory of our packages and of their dependencies."""
-    print(run(sys.executable, ROOT / "deploy/packages/crates.py"), end="")
+    # The installation below compiles the packages. Verifying each one alone takes several times as long.
+    print(run(sys.executable, ROOT / "deploy/packages/crates.py", "--no-verify"), end="")
     registry = work / "registry"
     run("cargo", "vendor", "--locked", "--respect-source-config", registry)
     for crate in (ROOT / "target/crates").glob("*.crate"):
