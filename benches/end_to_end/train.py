@@ -1,4 +1,4 @@
-"""Builds target/dist/mmapd with profile-guided optimisation. It takes about 45 minutes on 2 cores.
+"""Builds target/dist/mmapd with profile-guided optimisation. It takes about 105 CPU minutes.
 
     python3 benches/end_to_end/train.py
 
