@@ -232,7 +232,12 @@ impl Renewer {
             Err(error) => {
                 let code = |error: &Error| error.problem().map(|it| it.status);
                 if self.status.borrow().error.as_ref().map(code) != Some(code(&error)) {
-                    log::warn!("cannot update the registration: {error}");
+                    // An attempt is too short for a node to report that it has no leader.
+                    let cause = match &error {
+                        Error::Broken(why) => format!("the cluster may have no quorum: {why}"),
+                        other => other.to_string(),
+                    };
+                    log::warn!("cannot update the registration: {cause}");
                 }
                 let pause = self.ttl / if error.is_retryable() { 20 } else { 3 };
                 self.status.send_modify(|it| it.error = Some(error));

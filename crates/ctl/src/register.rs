@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::endpoints::{check_same_cluster, parse_time, parse_time_or_zero};
 use super::job::{Job, Limits, RunningCommand, uses_group};
 use super::signals::Signals;
-use super::{Common, Failure, show};
+use super::{Common, Failure, TIMEOUT, show};
 use client::{Error, Registration};
 
 const FAILURES_TO_LEAVE: u32 = 3;
@@ -55,8 +55,10 @@ impl Register {
         let entries = self.validate()?;
         let mut signals = Signals::with_user_signals()?;
         let nodes = common.endpoints.iter().cloned();
-        // A short deadline reports unreachable nodes early. The registration keeps trying.
-        let builder = common.client_of(nodes)?.connect_deadline(Duration::from_secs(1));
+        // Short deadlines report an outage early. The registration keeps trying.
+        let deadline = common.timeout.unwrap_or(self.ttl.clamp(REMOVAL, TIMEOUT));
+        let builder =
+            common.client_of(nodes)?.deadline(deadline).connect_deadline(Duration::from_secs(1));
         let registration =
             builder.response_timeout(Duration::ZERO).build()?.registration(entries, self.ttl);
         if self.command.is_empty() {

@@ -7,7 +7,8 @@ use std::process::Child;
 use rustix::process::Signal;
 
 use super::jobs::{is_running, setup, signal, take};
-use super::support::process::wait;
+use super::support::process::{Cluster, wait};
+use super::support::timing::no_pauses;
 use super::{Ctl, USAGE, ended};
 
 const SERVICE: &str =
@@ -82,6 +83,20 @@ fn an_outage_delays_neither_the_start_nor_the_stop() {
     signal(&child, Signal::TERM);
     let (code, why) = ended(child, dir);
     assert!(code == Some(9) && why.contains("the keys may remain"), "{why}");
+}
+
+#[test]
+fn a_lost_quorum_is_not_blamed_on_the_surviving_node() {
+    no_pauses();
+    let mut cluster = Cluster::start(3, "");
+    let dir = tempfile::tempdir().expect("a directory");
+    let survivor = Ctl { endpoints: Ctl::of(&cluster).endpoints[2..].into() };
+    cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
+    let child = register(&survivor, dir.path(), &["--ttl=1s"]);
+    wait_for_message(dir.path(), "cannot update the registration");
+    signal(&child, Signal::TERM);
+    let (code, said) = ended(child, dir.path());
+    assert!(code == Some(0) && !said.contains("no node has responded"), "{said}");
 }
 
 #[test]

@@ -102,7 +102,11 @@ fn an_outage_starts_the_newest_copy_but_a_rejected_token_starts_nothing() {
     let survivor = Ctl { endpoints: ctl.endpoints[2..].into() };
     assert_eq!(survivor.says(&["get", "app/a", "--token=admin"]), "new");
     cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
-    has(&text(&starts_with("new").stderr), "may be stale");
+    let warning = text(&starts_with("new").stderr);
+    assert!(
+        warning.contains("may be stale") && !warning.contains("no node has responded"),
+        "{warning}"
+    );
 
     old["revision"] = 1000.into();
     fs::write(&path, old.to_string()).unwrap();

@@ -52,13 +52,15 @@ pub(super) async fn read(
     let deadline = Instant::now() + common.timeout();
     // The client gives up first, so that its error names the cause.
     let retry_timeout = (QUORUM_WAIT - PAUSE).min(common.timeout());
-    let client =
-        common.client_of(common.endpoints.iter().cloned())?.deadline(retry_timeout).build()?;
+    let builder = common.client_of(common.endpoints.iter().cloned())?;
+    let client = builder.deadline(retry_timeout).timeout(retry_timeout).build()?;
     let mut has_explained = false;
     loop {
         let error = match list(&client, prefixes, Consistency::Linearizable, QUORUM_WAIT).await {
             Ok(snapshot) => return Ok(snapshot),
-            Err(error) if is_outage(&error) => error,
+            // Its full message says that no node has responded, although a survivor may.
+            Err(Error::Broken(why)) => why,
+            Err(error) if is_outage(&error) => error.to_string(),
             Err(error) => return Err(Failure::of_read(error)),
         };
         let newest = newest_stale(common, prefixes)
