@@ -169,9 +169,10 @@ pub fn duration(time: Option<Duration>) -> String {
     maybe(time.map(|time| for_people(time).unwrap_or_else(|| show_duration(time))))
 }
 
-/// Splits a duration into days, hours, minutes and whole seconds. `None`: it is below a minute.
+/// Splits a duration into days, hours, minutes and whole seconds. `None`: it is so short that
+/// its milliseconds matter.
 fn readable_duration(time: Duration) -> Option<String> {
-    let seconds = Some(time.as_secs()).filter(|seconds| *seconds >= 60)?;
+    let seconds = Some(time.as_secs()).filter(|seconds| *seconds >= 10)?;
     let parts = [
         (seconds / 86_400, 'd'),
         (seconds / 3_600 % 24, 'h'),
@@ -247,8 +248,9 @@ mod tests {
     #[test]
     fn long_durations_are_split_into_units() {
         let readable = |millis| readable_duration(Duration::from_millis(millis));
-        assert_eq!(readable(59_999), None);
-        for (millis, text) in [(60_000, "1m"), (3_601_500, "1h1s"), (2_591_999_816, "29d23h59m59s")]
+        assert_eq!(readable(9_999), None);
+        for (millis, text) in
+            [(28_994, "28s"), (60_000, "1m"), (3_601_500, "1h1s"), (2_591_999_816, "29d23h59m59s")]
         {
             assert_eq!(readable(millis).as_deref(), Some(text));
         }
