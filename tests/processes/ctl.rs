@@ -734,6 +734,8 @@ fn listens() -> (String, std::sync::mpsc::Receiver<String>) {
 
 #[test]
 fn endpoints_of_two_clusters_are_refused() {
+    // The check ignores an endpoint that responds much later than the first.
+    no_pauses();
     let (one, other) = (Cluster::start(1, ""), Cluster::start(1, ""));
     let id = |cluster: &Cluster| {
         let status = cluster.nodes[0].status().expect("it answers");

@@ -20,9 +20,7 @@ use crate::faults::Undo;
 use crate::full_disk::on_small_disks;
 use crate::load::Load;
 use crate::skip::require;
-use crate::support::process::{
-    Client, Cluster, Node, Reply, pause, wait, wait_at_most, whole_machine,
-};
+use crate::support::process::{Client, Cluster, Node, Reply, pause, wait, whole_machine};
 
 /// The default of `limits.value`.
 const LONGEST: usize = 8 << 20;
@@ -411,7 +409,10 @@ fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
                 }
             });
         }
-        wait_at_most(Duration::from_secs(120), "the others get on", || is_over().then_some(()));
+        while !is_over() {
+            let before = load.ended();
+            wait("the others make progress", || (load.ended() > before || is_over()).then_some(()));
+        }
     });
     load.judge("beside greedy clients", &cluster);
 }

@@ -19,7 +19,7 @@ use std::time::Instant;
 use crate::load::Load;
 use crate::net::Net;
 use crate::skip::require;
-use crate::support::timing::default_timeouts;
+use crate::support::timing::{default_timeouts, no_pauses};
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use rustix::process::Signal;
@@ -286,6 +286,8 @@ impl Drop for Relieve<'_> {
 #[test]
 fn a_rolling_restart_fails_no_request_of_the_others() {
     const ROUNDS: usize = 15;
+    // A follower that is paused until the leader has exited cannot learn its write's outcome.
+    no_pauses();
     let mut cluster = Cluster::start(3, "");
     let mut failed = Vec::new();
     let (mut answered, mut leaders) = (0, 0);

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::sse::{Message, open, watch};
 use bytes::Bytes;
@@ -497,20 +497,17 @@ fn each_watch_sees_each_change_once_and_in_order_whatever_happens() {
             })
             .collect();
         while rounds < ROUNDS || written.count.load(Ordering::Relaxed) < changes {
-            let goal = |share: u64| {
-                let count = written.count.load(Ordering::Relaxed);
-                count + (changes / ROUNDS / share).clamp(1, 5_000)
-            };
-            let wrote = |goal| {
-                support::process::wait_at_most(Duration::from_secs(120), "changes", || {
-                    (written.count.load(Ordering::Relaxed) >= goal).then_some(())
+            let wait_for_writes = |share: u64| {
+                let more = (changes / ROUNDS / share).clamp(1, 5_000);
+                support::process::wait_for_more("changes", more, || {
+                    written.count.load(Ordering::Relaxed)
                 });
             };
-            wrote(goal(2));
+            wait_for_writes(2);
             let sizes = cluster.nodes.iter().map(Node::anonymous_bytes);
             memory = memory.max(sizes.max().unwrap_or_default());
             harm(&mut cluster, rounds);
-            wrote(goal(4));
+            wait_for_writes(4);
             cluster.start_all();
             rounds += 1;
         }

@@ -134,11 +134,12 @@ impl Scene {
         }
     }
 
-    /// Enables authentication, revokes a token, and removes a binding.
+    /// Revokes a token, removes a binding, and enables authentication.
     pub(super) fn restrict_access(&self) {
-        ok(self.leader(), &self.admin, "PUT /v1/auth", json!({"enabled": true}));
         ok(self.leader(), &self.admin, "DELETE /v1/auth/tokens/revoked", Value::Null);
         ok(self.leader(), &self.admin, "DELETE /v1/auth/bindings/unbound", Value::Null);
+        // This comes last, because a node that knows of it checks the token of a login locally.
+        ok(self.leader(), &self.admin, "PUT /v1/auth", json!({"enabled": true}));
     }
 
     /// Starts the follower, such that it misses `change` until the gate opens.
