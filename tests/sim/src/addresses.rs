@@ -122,6 +122,17 @@ fn a_cluster_that_has_moved_stores_its_whole_list_and_forgets_the_other_addresse
 }
 
 #[test]
+fn a_member_that_is_removed_before_its_move_is_stored_keeps_its_list() {
+    let mut lab = Lab::settled(4, |_| Files::Lazy, 1);
+    lab.change(1, MemberChange::Remove { id: NodeId(4) });
+    lab.go_on(&[1, 2, 3, 4], 20);
+    let list: Vec<_> = (1..=4).map(|id| (id, url(10 + id))).collect();
+    restart_with_list(&mut lab, 4, &list);
+    assert!(!lab.raft(4).membership().addresses.contains_key(&NodeId(4)));
+    assert_eq!(contacts(&lab, 4), list[..3]);
+}
+
+#[test]
 fn an_outdated_list_that_keeps_a_stored_address_does_not_isolate_a_moved_member() {
     let mut lab = Lab::settled(5, |_| Files::Lazy, 1);
     restart_with_list(&mut lab, 3, &[(1, url(1)), (3, url(13)), (4, url(14))]);

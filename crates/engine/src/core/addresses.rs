@@ -69,9 +69,12 @@ impl<W> Core<W> {
     #[must_use]
     pub fn uses_list(&self) -> bool {
         let stored = self.raft.membership();
-        let stays =
-            |id: &NodeId| stored.addresses.contains_key(id) && !self.addresses.moves(*id, stored);
-        self.addresses.moves(self.us.node, stored) && !self.addresses.listed.keys().any(stays)
+        let listed = &self.addresses.listed;
+        // A node that was removed before the move has no stored address, but must keep its list.
+        let mut known = listed.keys().filter(|id| stored.addresses.contains_key(id)).peekable();
+        listed.contains_key(&self.us.node)
+            && known.peek().is_some()
+            && known.all(|id| self.addresses.moves(*id, stored))
     }
 
     /// Drops the list once the cluster has stored this node's entry. Runs at every tick.
