@@ -100,6 +100,13 @@ fn no_seed_breaks_a_promise_of_the_archive() {
     }
 }
 
+/// In this seed, the leader's clock is behind the one by which the oldest backups were pruned.
+#[test]
+fn pruned_backups_are_not_reported_as_lost() {
+    let report = run(Plan::with_archive(1_000_757)).archive;
+    assert!(report.count("deletions") > 0 && report.count("loss events") == 0, "{report:?}");
+}
+
 /// The first seed mounts an encrypted archive late. In the last, a new leader finds the gap of a
 /// dropped log. If a change of the simulator shifts these seeds, find others with the same situation.
 #[test]

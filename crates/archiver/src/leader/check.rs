@@ -228,8 +228,11 @@ impl<H: Host> Round<'_, H> {
         let is_directory = self.bucket().is_directory();
         let loss = self.evidence(|evidence| {
             let is_first = evidence.inventory.newest().is_none();
-            let retained =
-                self.retention_base(&evidence.inventory).map_or(0, |it| it.manifest.index);
+            // This node's clock may be behind the one that pruned, so the destination's decides alone.
+            let base = record.full.as_ref().and_then(|full| {
+                retention::base(&evidence.inventory, full.index, u64::MAX, timing.retention)
+            });
+            let retained = base.map_or(0, |it| it.manifest.index);
             let before = Coverage::of(&evidence.inventory, retained);
             change(evidence);
             evidence.inventory.exclude(&record.damaged);
