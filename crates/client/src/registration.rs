@@ -233,9 +233,10 @@ impl Renewer {
                 let code = |error: &Error| error.problem().map(|it| it.status);
                 if self.status.borrow().error.as_ref().map(code) != Some(code(&error)) {
                     // An attempt is too short for a node to report that it has no leader.
-                    let cause = match &error {
-                        Error::Broken(why) => format!("the cluster may have no quorum: {why}"),
-                        other => other.to_string(),
+                    let cause = if let Error::Broken(why) = &error {
+                        format!("the cluster may have no quorum: {why}")
+                    } else {
+                        error.to_string()
                     };
                     log::warn!("cannot update the registration: {cause}");
                 }
