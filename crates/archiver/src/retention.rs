@@ -20,6 +20,12 @@ pub(crate) fn base(
     })
 }
 
+/// The oldest entry that no leader may have pruned. Any node's clock may have been ahead of this
+/// node's, so the destination's decides alone.
+pub(crate) fn oldest_retained(inventory: &Inventory, recorded: u64, retention_ms: u64) -> u64 {
+    base(inventory, recorded, u64::MAX, retention_ms).map_or(0, |full| full.manifest.index)
+}
+
 /// Objects to delete. Manifests go first, so that an interruption leaves none without its parts.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Expired {

@@ -115,10 +115,9 @@ impl Coverage {
     /// all of the log after the recorded full backup.
     pub(crate) fn recorded(record: &Record, listed: &Inventory, timing: &Timing) -> Self {
         let Some(full) = &record.full else { return Self::default() };
+        // The recorded ranges may have been pruned before `backup.retention` was raised.
         let retention = timing.retention.min(record.retention_ms);
-        // An earlier leader's clock is unknown, so the destination's decides alone.
-        let base = retention::base(listed, full.index, u64::MAX, retention);
-        let retained = base.map_or(0, |base| base.manifest.index);
+        let retained = retention::oldest_retained(listed, full.index, retention);
         let newest = listed.segments.last().map_or(0, |segment| segment.last).max(full.index);
         let ranges = record.ranges.iter().copied().chain([(full.index, newest)]);
         let ranges = ranges.filter(|(_, last)| *last >= retained);

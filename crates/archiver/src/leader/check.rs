@@ -228,11 +228,9 @@ impl<H: Host> Round<'_, H> {
         let is_directory = self.bucket().is_directory();
         let loss = self.evidence(|evidence| {
             let is_first = evidence.inventory.newest().is_none();
-            // This node's clock may be behind the one that pruned, so the destination's decides alone.
-            let base = record.full.as_ref().and_then(|full| {
-                retention::base(&evidence.inventory, full.index, u64::MAX, timing.retention)
+            let retained = record.full.as_ref().map_or(0, |full| {
+                retention::oldest_retained(&evidence.inventory, full.index, timing.retention)
             });
-            let retained = base.map_or(0, |it| it.manifest.index);
             let before = Coverage::of(&evidence.inventory, retained);
             change(evidence);
             evidence.inventory.exclude(&record.damaged);
@@ -264,14 +262,6 @@ impl<H: Host> Round<'_, H> {
             session.has_lost = true;
             session.unreported_loss.get_or_insert(loss);
         }
-    }
-
-    pub(super) fn retention_base<'i>(
-        &self,
-        inventory: &'i Inventory,
-    ) -> Option<&'i crate::inventory::Full> {
-        let recorded = self.leader.record.full.as_ref()?.index;
-        retention::base(inventory, recorded, self.host.wall_ms(), self.seen.timing.retention)
     }
 
     /// The note that the archive lacks, with its position.

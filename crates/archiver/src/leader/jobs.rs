@@ -294,7 +294,9 @@ impl<H: Host> Round<'_, H> {
     /// The full backup that the oldest retained points need, and the objects to delete.
     fn expired(&self) -> (Option<String>, Expired) {
         self.evidence(|Evidence { inventory, .. }| {
-            let base = self.retention_base(inventory);
+            let (now, retention) = (self.host.wall_ms(), self.seen.timing.retention);
+            let recorded = self.leader.record.full.as_ref();
+            let base = recorded.and_then(|it| retention::base(inventory, it.index, now, retention));
             let mut expired = retention::expired(inventory, base.map_or(0, |it| it.manifest.index));
             let is_used = |name| inventory.fulls.iter().any(|it| it.manifest.parts.contains(name));
             expired
