@@ -100,7 +100,7 @@ fn no_seed_breaks_a_promise_of_the_archive() {
     }
 }
 
-/// In this seed, the leader's clock is behind the one by which the oldest backups were pruned.
+/// In this seed, a leader's deletion times out, and takes effect under a successor with a slow clock.
 #[test]
 fn pruned_backups_are_not_reported_as_lost() {
     let report = run(Plan::with_archive(1_000_757)).archive;
