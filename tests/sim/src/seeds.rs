@@ -107,12 +107,14 @@ fn pruned_backups_are_not_reported_as_lost() {
     assert!(report.count("deletions") > 0 && report.count("loss events") == 0, "{report:?}");
 }
 
-/// The first seed mounts an encrypted archive late. In the last, a new leader finds the gap of a
-/// dropped log. If a change of the simulator shifts these seeds, find others with the same situation.
+/// The first two seeds mount an encrypted archive late, and the second uploads during the next
+/// check. In the last, a new leader finds the gap of a dropped log. If a change of the simulator
+/// shifts these seeds, find others with the same situation.
 #[test]
 fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
     for (seed, situation) in [
         (1_001_042, "clear text beside encrypted objects"),
+        (1_001_535, "clear text beside encrypted objects"),
         (1_002_194, "logs dropped before their upload"),
         (1_002_183, "loss events for dropped logs"),
     ] {

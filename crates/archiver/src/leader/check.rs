@@ -54,13 +54,15 @@ impl<H: Host> Round<'_, H> {
         if let Some(halt) = halt {
             return self.halt(halt, note).await;
         }
+        // Uploads stop first, because recording a loss may be slow or fail.
+        let permitted = self.may_write(is_empty).await;
+        if permitted.is_err() {
+            self.archiver.state().permit = None;
+        }
         if self.session().unreported_loss.is_some() {
             self.update(|_| {}).await?;
         }
-        if let Err(fault) = self.may_write(is_empty).await {
-            self.archiver.state().permit = None;
-            return Err(fault);
-        }
+        permitted?;
         if is_empty {
             self.bucket().create().await?;
         }

@@ -36,6 +36,8 @@ pub(super) struct Route {
     pub(super) read_us: u64,
     /// When its last check began. `None` if it has mounted another volume since.
     pub(super) checked_us: Option<u64>,
+    /// Likewise, the last listing whose result its uploader could know.
+    pub(super) listed_us: Option<u64>,
 }
 
 fn unavailable<T>(why: &str) -> Result<T, Fault> {
@@ -53,13 +55,15 @@ impl SimBucket {
         let url = self.url.clone();
         let route = self.task.with(move |sim| {
             let machine = &sim.archive.machines[process.machine];
+            let since_mount = |time_us| Some(time_us).filter(|it| *it > machine.mounted_us);
             Route {
                 machine: process.machine,
                 url,
                 mount: machine.mount,
                 leads_since_us: process.leads_since.get().1,
                 read_us: process.read_us.get(),
-                checked_us: Some(process.checked_us.get()).filter(|it| *it > machine.mounted_us),
+                checked_us: since_mount(process.checked_us.get()),
+                listed_us: since_mount(process.listed_us.get()),
             }
         });
         route.await

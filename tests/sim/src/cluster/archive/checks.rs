@@ -185,9 +185,11 @@ impl Sim {
         }
         let Some((range, chain)) = content.extent() else { return };
         let url = &route.url;
+        // A full backup waits for each check, but the log does not.
+        let is_log = matches!(content, Content::Segment { .. });
+        let checked_us = if is_log { route.listed_us } else { route.checked_us };
         let is_encrypted = |(_, object): (_, &Object)| {
             let Content::Manifest { parts, .. } = &object.content else { return false };
-            let checked_us = route.checked_us.min(Some(route.read_us));
             let is_known = object.is_intact() && Some(object.stored_us) < checked_us;
             is_known && parts.iter().any(|part| part.ends_with(layout::ENCRYPTED))
         };

@@ -55,6 +55,8 @@ pub(super) struct Process {
     pub(super) read_us: Cell<u64>,
     /// When its last check began.
     pub(super) checked_us: Cell<u64>,
+    /// When the listing began that the status showed at the start of the uploader's round.
+    pub(super) listed_us: Cell<u64>,
     /// When each listing began, by the time that the status would show for it.
     pub(super) listings: RefCell<BTreeMap<String, u64>>,
 }
@@ -110,6 +112,7 @@ impl Sim {
             leads_since: Cell::default(),
             read_us: Cell::default(),
             checked_us: Cell::default(),
+            listed_us: Cell::default(),
             listings: RefCell::default(),
         };
         let host =
@@ -201,12 +204,24 @@ impl SimHost {
     async fn upload(&self) {
         let mut uploader = Uploader::default();
         while !self.is_stopping() {
+            self.note_listing();
             uploader.round(self, &self.archiver).await;
             self.task.sleep(self.process.plan.timing.interval * 1000).await;
         }
         let Some(node) = self.node() else { return };
+        self.note_listing();
         uploader.finish(self, &self.archiver).await;
         self.task.with(move |sim| sim.end_orderly_stop(node)).await;
+    }
+
+    /// Uploads continue during a check, so they can only heed the last one that has a result.
+    fn note_listing(&self) {
+        let Process { leads_since, listings, listed_us, .. } = &*self.process;
+        let seen =
+            self.process.observe(Some(leads_since.get().0), 0, &self.process.tables.borrow());
+        if let Some(wall_ms) = self.archiver.checked_ms(&seen) {
+            listed_us.set(listings.borrow()[&moment::utc(wall_ms)]);
+        }
     }
 
     async fn log(&self) -> Option<ArchiveLog> {
