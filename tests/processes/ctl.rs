@@ -709,7 +709,7 @@ fn an_answer_of_another_program_is_a_failure() {
         answers("HTTP/1.1 502 Bad Gateway\r\nConnection: close\r\nContent-Length: 6\r\n\r\n<html>");
     let (code, why) = Ctl { endpoints: vec![busy] }.fails(&["--timeout", "300ms", "put", "k", "v"]);
     assert_eq!(code, Some(6), "{why}");
-    assert!(why.contains("no node has responded") && why.contains("502"), "{why}");
+    assert!(why.contains("no response from the cluster") && why.contains("502"), "{why}");
 }
 
 /// The first lines of all requests that arrive there; each is answered with 404.

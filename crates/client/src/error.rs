@@ -126,7 +126,7 @@ pub enum Error {
     #[error("no node could be reached: {0}")]
     Unreachable(String),
     /// The request was sent, and no response arrived. A write may have been applied.
-    #[error("no node has responded: {0}")]
+    #[error("no response from the cluster: {0}")]
     Broken(String),
     /// The client cannot decode the response.
     #[error("an unexpected response: {0}")]

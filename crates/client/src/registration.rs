@@ -233,12 +233,9 @@ impl Renewer {
                 let code = |error: &Error| error.problem().map(|it| it.status);
                 if self.status.borrow().error.as_ref().map(code) != Some(code(&error)) {
                     // An attempt is too short for a node to report that it has no leader.
-                    let cause = if let Error::Broken(why) = &error {
-                        format!("the cluster may have no quorum: {why}")
-                    } else {
-                        error.to_string()
-                    };
-                    log::warn!("cannot update the registration: {cause}");
+                    let is_silent = matches!(error, Error::Broken(_));
+                    let hint = if is_silent { "; the cluster may have no quorum" } else { "" };
+                    log::warn!("cannot update the registration: {error}{hint}");
                 }
                 let pause = self.ttl / if error.is_retryable() { 20 } else { 3 };
                 self.status.send_modify(|it| it.error = Some(error));

@@ -96,7 +96,8 @@ fn a_lost_quorum_is_not_blamed_on_the_surviving_node() {
     wait_for_message(dir.path(), "cannot update the registration");
     signal(&child, Signal::TERM);
     let (code, said) = ended(child, dir.path());
-    assert!(code == Some(0) && !said.contains("no node has responded"), "{said}");
+    let names_cause = said.contains("may have no quorum") || said.contains("no-leader");
+    assert!(code == Some(0) && names_cause, "{said}");
 }
 
 #[test]

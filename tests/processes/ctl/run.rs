@@ -103,10 +103,7 @@ fn an_outage_starts_the_newest_copy_but_a_rejected_token_starts_nothing() {
     assert_eq!(survivor.says(&["get", "app/a", "--token=admin"]), "new");
     cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
     let warning = text(&starts_with("new").stderr);
-    assert!(
-        warning.contains("may be stale") && !warning.contains("no node has responded"),
-        "{warning}"
-    );
+    assert!(warning.contains("may be stale; reading from a quorum failed"), "{warning}");
 
     old["revision"] = 1000.into();
     fs::write(&path, old.to_string()).unwrap();

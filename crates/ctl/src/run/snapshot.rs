@@ -58,9 +58,7 @@ pub(super) async fn read(
     loop {
         let error = match list(&client, prefixes, Consistency::Linearizable, QUORUM_WAIT).await {
             Ok(snapshot) => return Ok(snapshot),
-            // Its full message says that no node has responded, although a survivor may.
-            Err(Error::Broken(why)) => why,
-            Err(error) if is_outage(&error) => error.to_string(),
+            Err(error) if is_outage(&error) => error,
             Err(error) => return Err(Failure::of_read(error)),
         };
         let newest = newest_stale(common, prefixes)
