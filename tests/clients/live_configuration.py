@@ -66,7 +66,7 @@ def check(cluster: ManagedCluster, applications: list[Application]) -> None:
         def holds(app: Application) -> bool:
             return (json.loads(app.get("/")) == {"db": f"db1:{port}", "checkout": checkout}
                     and app.get("/metrics") == f"app_config_error {int(bool(warning))}\n"
-                    and warning in app.log.read_text()
+                    and re.search(warning, app.log.read_text()) is not None
                     and f'"value":"{port}"' in app.fallback.read_text())
 
         try:
@@ -115,7 +115,7 @@ def check(cluster: ManagedCluster, applications: list[Application]) -> None:
     for app in applications:
         app.fallback.unlink()
     restart()
-    expect("start without a quorum", 5433, "old", warning="because no quorum responded")
+    expect("start without a quorum", 5433, "old", warning="starts from a stale read.* because no quorum responded")
 
     cluster.kill(2)
     files = [app.fallback.read_bytes() for app in applications]

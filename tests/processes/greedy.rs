@@ -20,7 +20,9 @@ use crate::faults::Undo;
 use crate::full_disk::on_small_disks;
 use crate::load::Load;
 use crate::skip::require;
-use crate::support::process::{Client, Cluster, Node, Reply, pause, wait, whole_machine};
+use crate::support::process::{
+    Client, Cluster, Node, Reply, pause, wait, wait_for_more, whole_machine,
+};
 
 /// The default of `limits.value`.
 const LONGEST: usize = 8 << 20;
@@ -409,10 +411,7 @@ fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
                 }
             });
         }
-        while !is_over() {
-            let before = load.ended();
-            wait("the others make progress", || (load.ended() > before || is_over()).then_some(()));
-        }
+        wait_for_more("the others make progress", operations, || load.ended());
     });
     load.judge("beside greedy clients", &cluster);
 }

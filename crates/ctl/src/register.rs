@@ -21,6 +21,8 @@ const FAILURES_TO_LEAVE: u32 = 3;
 const PASSES_TO_RETURN: u32 = 2;
 /// How long the removal of the keys may delay the exit, unless `--timeout` is given.
 const REMOVAL: Duration = Duration::from_secs(3);
+/// A request outlasts an election, so that a change of the leader causes no warning.
+const MIN_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Keep keys registered while a service is healthy.
 #[derive(Args, Debug)]
@@ -56,7 +58,7 @@ impl Register {
         let mut signals = Signals::with_user_signals()?;
         let nodes = common.endpoints.iter().cloned();
         // Short deadlines report an outage early. The registration keeps trying.
-        let deadline = common.timeout.unwrap_or(self.ttl.clamp(REMOVAL, TIMEOUT));
+        let deadline = common.timeout.unwrap_or(self.ttl.clamp(MIN_DEADLINE, TIMEOUT));
         let builder =
             common.client_of(nodes)?.deadline(deadline).connect_deadline(Duration::from_secs(1));
         let registration =

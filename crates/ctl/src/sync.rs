@@ -279,7 +279,8 @@ async fn follow(client: Client, prefix: Bytes, keys: Sender<Option<Cache>>) -> F
             }
         }
         sleep(RECONNECT).await;
-        // Servers older than 0.5.0 send no cluster ID, so a cache may miss that they were reinstalled.
+        // A stopped cache never recovers. One without a cluster ID, from servers older than 0.5.0, may
+        // miss that they were reinstalled.
         cache.take_if(|it| it.has_stopped() || it.snapshot().cluster().is_none());
     }
 }
