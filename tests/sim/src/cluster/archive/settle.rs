@@ -41,15 +41,21 @@ impl Sim {
     /// If the copy has written to the cluster's archive, then both halt and leave a note, up to
     /// which all entries are shared. Only a cluster that has restarted since is merely outdated.
     fn check_copy_noticed(&mut self) -> Result<(), String> {
+        // The record keeps the previous URL if the leader refuses to write to a new one.
+        let status = self.leader().and_then(|leader| self.backup_status(leader));
+        let url = &status.ok_or("no leader responds")?.url.unwrap_or_default();
         let copy = self.archive.copy.as_ref().expect("it was started");
         let own = &self.archive.history.last().tables;
         let halts = (own.halt(), copy.history.last().tables.halt());
-        let url = own.url().unwrap_or_default();
+        let is_left_to_copy = own.url().is_some_and(|it| it != url && copy.written.contains(it));
         let volume = self.archive.volumes.get(&(url.to_owned(), SHARED));
         let volume = volume.filter(|volume| volume.existing().next().is_some());
         let Some(volume) = volume.filter(|_| copy.written.contains(url)) else {
             if halts.1 == Some(Halt::Outdated) {
                 self.count("outdated copies");
+            }
+            if is_left_to_copy {
+                self.count("archives left to a copy");
             }
             return Ok(());
         };
