@@ -107,16 +107,20 @@ fn pruned_backups_are_not_reported_as_lost() {
     assert!(report.count("deletions") > 0 && report.count("loss events") == 0, "{report:?}");
 }
 
-/// The first two seeds mount an encrypted archive late, and the second uploads during the next
-/// check. In the last, a new leader finds the gap of a dropped log. If a change of the simulator
-/// shifts these seeds, find others with the same situation.
+/// If a change of the simulator shifts these seeds, find others with the same situation.
 #[test]
-fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
+fn rare_situations_break_no_promise_of_the_archive() {
     for (seed, situation) in [
+        // An encrypted archive is mounted late. The second seed uploads during the next check.
         (1_001_042, "clear text beside encrypted objects"),
         (1_001_535, "clear text beside encrypted objects"),
         (1_002_194, "logs dropped before their upload"),
+        // A new leader finds the gap.
         (1_002_183, "loss events for dropped logs"),
+        // The settings name a new URL that the leader refuses.
+        (1_002_810, "archives left to a copy"),
+        // A deletion of the failed attempt's part would take effect after the retry.
+        (1_003_179, "parts uploaded again"),
     ] {
         let report = run(Plan::with_archive(seed)).archive;
         assert!(report.count(situation) > 0, "seed {seed} no longer has {situation}: {report:?}");

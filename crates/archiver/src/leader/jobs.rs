@@ -6,7 +6,7 @@ use super::Round;
 use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::Full;
-use crate::layout::{self, COMPACT_FORMAT, Manifest, PLAIN_FORMAT, index_in};
+use crate::layout::{self, COMPACT_FORMAT, ENCRYPTED, Manifest, PLAIN_FORMAT, index_in};
 use crate::record::RecordedFull;
 use crate::retention::{self, Expired};
 use crate::schedule;
@@ -299,9 +299,13 @@ impl<H: Host> Round<'_, H> {
             let base = recorded.and_then(|it| retention::base(inventory, it.index, now, retention));
             let mut expired = retention::expired(inventory, base.map_or(0, |it| it.manifest.index));
             let is_used = |name| inventory.fulls.iter().any(|it| it.manifest.parts.contains(name));
-            expired
-                .data
-                .extend(self.session().abandoned.iter().filter(|name| !is_used(*name)).cloned());
+            // A retry at the same entry stores clear text under the same names, and a deletion that
+            // has timed out could take effect after that.
+            let may_recur = |name: &str| {
+                !name.ends_with(ENCRYPTED) && index_in("parts", name) >= Some(self.seen.applied)
+            };
+            let abandoned = self.session().abandoned.iter();
+            expired.data.extend(abandoned.filter(|it| !is_used(*it) && !may_recur(it)).cloned());
             (base.map(|full| full.name.clone()), expired)
         })
     }

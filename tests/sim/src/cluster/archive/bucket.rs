@@ -120,7 +120,10 @@ impl SimBucket {
             if is_directory && !volume.is_created {
                 return unavailable("the directory does not exist");
             }
-            volume.objects.insert(name.clone(), object);
+            let replaced = volume.objects.insert(name.clone(), object);
+            if replaced.is_some_and(|it| matches!(it.content, Content::Part(_))) {
+                sim.count("parts uploaded again");
+            }
             // The note of an outdated cluster stops nobody.
             let is_of_copy = route.machine == COPY && !name.contains("-outdated-");
             if let Some(copy) = sim.archive.copy.as_mut().filter(|_| is_of_copy) {
