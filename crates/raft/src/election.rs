@@ -15,7 +15,8 @@ use super::quorum::Tally;
 use super::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use super::{Ballots, Raft, Role};
 
-/// How many election timeouts a node that has lost its state machine waits before it campaigns.
+/// How many election timeouts a learner, or a node that has lost its state machine, waits before it
+/// campaigns.
 const LAST_RESORT: u32 = 4;
 
 impl Raft {
@@ -45,16 +46,19 @@ impl Raft {
         }
     }
 
-    /// May this node lead? It must be a voter, a snapshot must not be about to replace its log, and
-    /// its disk must be neither stalled nor damaged.
     fn is_promotable(&self) -> bool {
-        self.may_be_needed()
-            && self.installing.is_none()
+        self.may_be_needed() && self.is_fit_to_campaign()
+    }
+
+    /// A snapshot must not be about to replace the log, and the disk must be neither stalled nor
+    /// damaged.
+    fn is_fit_to_campaign(&self) -> bool {
+        self.installing.is_none()
             && !self.is_disk_stalled()
             && (self.can_lead() || self.is_last_resort())
     }
 
-    /// Whether this node should campaign despite having lost its state machine: its log is intact
+    /// Whether this node should campaign although others would be better leaders: its log is intact
     /// and no other node has won for a while. The others then probably lack its last entries, which
     /// they can only get from a leader.
     fn is_last_resort(&self) -> bool {
@@ -67,11 +71,27 @@ impl Raft {
     /// enough to lead (thesis 4.2.2). Any configuration after the known commit index may be the
     /// committed one, and after a restart that is most of them.
     fn may_be_needed(&self) -> bool {
-        let rules = |config: &Membership| {
-            config.is_voter(self.config.id)
-                && self.config.incarnation.is_none_or(|own| config.knows(self.config.id, own))
-        };
-        self.members.possible(self.commit).any(rules)
+        self.possible_configs().any(|config| config.is_voter(self.config.id))
+    }
+
+    /// The configurations that may be the committed one, except those for another incarnation of
+    /// this node.
+    fn possible_configs(&self) -> impl Iterator<Item = &Membership> {
+        self.members.possible(self.commit).filter(|config| {
+            self.config.incarnation.is_none_or(|own| config.knows(self.config.id, own))
+        })
+    }
+
+    /// Whether this node is a learner whose newer log keeps a candidate from winning.
+    ///
+    /// Only voters are asked, so the candidate's log has promoted this node, and a later leader's
+    /// log has not. If that leader fails, the candidate may need this node's vote, and may itself
+    /// reject all other voters. This node then leads like a removed leader: it does not count
+    /// itself, and resigns after its first commit.
+    fn blocks_election(&self, candidate: LogId) -> bool {
+        candidate < self.last()
+            && self.is_last_resort()
+            && self.possible_configs().any(|config| config.learners.contains(&self.config.id))
     }
 
     /// Whether this node has heard from its leader within the minimum election timeout.
@@ -201,11 +221,14 @@ impl Raft {
 
     /// Handles a pre-vote request from `from` for `term`. A rejection carries this node's term, so
     /// that a stale candidate learns it.
-    pub(super) fn pre_vote(&mut self, from: NodeId, term: Term, last: LogId) {
+    pub(super) fn pre_vote(&mut self, from: NodeId, term: Term, last: LogId, out: &mut Effects) {
         let has_leader = self.hears_leader() || self.grants_lease();
         let granted = term > self.hard.term && !has_leader && self.is_up_to_date(last);
         let term = if granted { term } else { self.hard.term };
         self.send_in(from, term, Message::PreVoteReply { granted });
+        if !has_leader && self.blocks_election(last) && self.is_fit_to_campaign() {
+            self.become_pre_candidate(out);
+        }
     }
 
     pub(super) fn pre_vote_reply(

@@ -352,7 +352,7 @@ impl Raft {
             return;
         }
         match message {
-            Message::PreVote { last } => self.pre_vote(from, term, last),
+            Message::PreVote { last } => self.pre_vote(from, term, last, out),
             Message::PreVoteReply { granted } => self.pre_vote_reply(from, term, granted, out),
             Message::Vote { last, transfer } => self.vote(from, last, transfer),
             Message::VoteReply { granted } => self.vote_reply(from, granted, out),
