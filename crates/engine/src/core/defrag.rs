@@ -126,6 +126,11 @@ impl<W> Core<W> {
         self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_some())
     }
 
+    /// A received snapshot makes the copy useless, so the swap waits for its installation.
+    pub(super) fn can_swap(&self) -> bool {
+        self.is_swapping() && self.arrived.is_none()
+    }
+
     pub(super) fn is_copying(&self) -> bool {
         self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_none())
     }
@@ -141,7 +146,7 @@ impl<W> Core<W> {
     /// missing. The copy also catches up while a checkpoint keeps the database in place. Otherwise
     /// the backlog would grow too large for one step.
     pub(super) fn swap_defragmented(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if !self.is_swapping() || self.arrived.is_some() {
+        if !self.can_swap() {
             return Ok(());
         }
         let Some(mut defrag) = self.defrag.take() else { return Ok(()) };

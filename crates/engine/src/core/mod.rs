@@ -529,7 +529,7 @@ impl<W> Core<W> {
         self.write(actions)?;
         self.send_entries(actions);
         self.repair(actions)?;
-        actions.again = self.can_apply() || (self.is_swapping() && !self.checkpoints.is_running());
+        actions.again = self.can_apply() || (self.can_swap() && !self.checkpoints.is_running());
         Ok(())
     }
 

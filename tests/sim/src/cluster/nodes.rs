@@ -4,6 +4,9 @@ use store::log::frame;
 
 use super::*;
 
+/// More consecutive steps than any backlog needs.
+const STEPS_MAX: u32 = 100_000;
+
 /// How much of a turn is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Half {
@@ -271,7 +274,12 @@ impl Sim {
             Half::Second => core.end_step(&mut work),
             Half::Both => core.step(&mut work),
         });
+        let mut steps = 0;
         while half != Half::First && result.is_ok() && work.again {
+            steps += 1;
+            if steps > STEPS_MAX {
+                return Err(Violation(format!("{} is in a busy loop", self.nodes[node].id)));
+            }
             result = core.step(&mut work);
         }
         if let Err(error) = result {
