@@ -57,7 +57,8 @@ async fn follow<H: Host>(
         archiver.state().current_at = Some(now);
         return Ok(());
     }
-    let Some(status) = host.ask_leader().await else { return Err(Fault::Interrupted) };
+    // Without a leader, an earlier finding about its settings no longer holds.
+    let Some(status) = host.ask_leader().await else { return Ok(()) };
     let Some(url) = status.url else {
         // With a record or a stored URL, this node's state is merely outdated.
         let is_from_file = seen.record.is_none() && seen.configured.stored_url.is_none();
