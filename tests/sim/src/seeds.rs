@@ -127,6 +127,26 @@ fn rare_situations_break_no_promise_of_the_archive() {
     }
 }
 
+/// A node finds that the leader lacks `backup.url`, and then never hears from a leader again.
+#[test]
+fn a_node_without_a_leader_reports_nothing_about_its_settings() {
+    assert!(run(Plan::with_archive(1_005_350)).wipes > 0, "the seed no longer loses a disk");
+}
+
+/// The leader fails for good while only learners have its entries, and another voter's log has
+/// promoted one of them.
+#[test]
+fn a_learner_with_the_newest_log_does_not_prevent_an_election() {
+    assert!(run(Plan::with_archive(1_005_986)).wipes > 0, "the seed no longer loses a disk");
+}
+
+/// A defragmentation ends while a received snapshot waits for a sync.
+#[test]
+fn a_waiting_snapshot_causes_no_busy_loop() {
+    let report = run(Plan::of(1_002_552));
+    assert!(report.installed > 0 && report.compactions > 0, "{report:?}");
+}
+
 #[test]
 fn no_seed_loses_an_acknowledged_write() {
     let Some((seeds, total)) = run_selected("simulation", Plan::of, SEEDS) else { return };
