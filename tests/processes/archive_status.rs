@@ -190,10 +190,14 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
 
     has(&it.ctl(&["backups", "enable", &it.url, "--encrypt-to", LOST_KEY], 0), ", encrypted");
     it.archived(it.put("k", "1"));
-    has(
-        &it.ctl(&["backups", "enable", &it.url, "--no-encryption"], 1),
-        "never receives clear text",
-    );
+    let rejects_clear_text = |url: &str| {
+        has(
+            &it.ctl(&["backups", "enable", url, "--no-encryption"], 1),
+            "never receives clear text",
+        );
+    };
+    rejects_clear_text(&it.url);
+    rejects_clear_text(&format!("file://{}", it.url));
 
     // New recipients start a full backup, so their key alone restores the latest point.
     it.ctl(&["settings", "set", "backup.encrypt_to", PUBLIC_KEY], 0);
@@ -204,6 +208,7 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
     assert!(is_all_encrypted(&it));
 
     it.ctl(&["backups", "disable"], 0);
+    rejects_clear_text(&it.url);
     has(&it.ctl(&["backups"], 1), "disabled");
     let unarchived = it.put("k", "3");
     for node in &mut it.cluster.nodes {

@@ -35,15 +35,24 @@ impl Archiver {
         let wanted = seen.configured.stored_encrypt_to.as_deref();
         wanted.map(Recipients::parse).transpose()?;
         let Some(target) = archiver::choose_locally(&seen) else { return Ok(None) };
-        if wanted.is_some_and(|keys| keys.trim().is_empty()) && !target.recipients.is_empty() {
+        let bucket = host.bucket(&target)?;
+        if wanted.is_some_and(|keys| keys.trim().is_empty())
+            && (!target.recipients.is_empty() || has_encrypted_parts(&bucket))
+        {
             return Err(Fault::Config(
                 "the archive is encrypted and never receives clear text: use a new URL for backups \
                  without encryption"
                     .into(),
             ));
         }
-        Ok(Some(Probe { bucket: host.bucket(&target)? }))
+        Ok(Some(Probe { bucket }))
     }
+}
+
+/// The record knows only the current URL, in one spelling. [`Probe`] reports a failing listing.
+fn has_encrypted_parts(bucket: &Bucket) -> bool {
+    let parts = bucket.list_in("parts", None).unwrap_or_default();
+    parts.iter().any(|part| part.name.ends_with(layout::ENCRYPTED))
 }
 
 impl Probe {
