@@ -1,9 +1,14 @@
 //! The file `hard.state`: term, vote, and what else must be known before the log is read.
 //!
-//! The file has four slots of one page each. A save writes slots 0 and 1 or slots 2 and 3,
-//! alternately, and syncs them. So the other pair always has the previous state. The newest valid
-//! slot wins. If the disk loses one slot, its twin has the same content. Little-endian, in each
-//! slot:
+//! The file has four slots of one page each. A save writes all of them and syncs once, so any one
+//! slot is enough to recover the state. The state fits in a sector, so a crash leaves each slot with
+//! the old state or the new one. The newest valid slot wins.
+//!
+//! No slot keeps the previous state. If the disk lost the others, the node would start from that
+//! slot without a vote that it has sent. Saving the slots in two steps would avoid that too, but
+//! would double the duration of an election on a slow disk.
+//!
+//! Little-endian, in each slot:
 //!
 //! | bytes    | field | meaning |
 //! |----------|-------|---------|
@@ -27,6 +32,8 @@
 //!
 //! A node needs the members here if it has lost its database and its log no longer contains the
 //! entry with the configuration. Version 0.1.0 writes zeros in their place.
+//!
+//! Versions before 0.6.0 save to slots 0 and 1 or to slots 2 and 3, alternately.
 //!
 //! Version 0.1.0 knows only the term of lost entries and writes 0 for the index. It ignores an
 //! index, and then votes for fewer candidates than it could.
@@ -135,9 +142,7 @@ impl HardStateFile {
             why: "none of its four slots is valid; this node's term and vote are lost".into(),
         })?;
         let mut file = Self { region: region.into(), sequence, saved, members };
-        // What was read may be in the page cache only. Both pairs are saved again before the node
-        // relies on them.
-        file.save()?;
+        // What was read may be in the page cache only, or in a single slot.
         file.save()?;
         Ok(file)
     }
@@ -162,25 +167,23 @@ impl HardStateFile {
         };
         let mut file = Self { region: region.into(), sequence: 0, saved, members: None };
         file.save()?;
-        file.save()?;
         disk.rename(&draft, path)?;
         disk.sync_dir(&parent(path))?;
         Ok(file)
     }
 
-    /// Overwrites the older pair of slots with the current state. Returns the range to sync.
+    /// Overwrites all slots with the current state. Returns the range to sync.
     pub(crate) fn write(&mut self) -> Result<(u64, u64), StoreError> {
         self.sequence += 1;
-        let pair = self.sequence % 2 * 2;
         let mut bytes = vec![0; SLOT_BYTES];
         encode(self.sequence, &self.saved, &mut bytes);
         if let Some(members) = &self.members {
             encode_members(members, &mut bytes);
         }
-        for slot in [pair, pair + 1] {
+        for slot in 0..SLOTS {
             self.region.write_at(slot * SLOT, &bytes)?;
         }
-        Ok((pair * SLOT, 2 * SLOT))
+        Ok((0, SLOTS * SLOT))
     }
 
     /// The file, for a [`super::SyncJob`].
@@ -361,7 +364,6 @@ mod tests {
             let mut file = HardStateFile::open(&disk, path, identity).unwrap();
             file.saved.hard = HardState { term: Term(9), vote: Some(NodeId(2)) };
             file.save().unwrap();
-            file.save().unwrap();
             let want = file.saved;
             drop(file);
             for slot in (0..SLOTS).filter(|slot| damaged & (1 << slot) != 0) {
@@ -376,20 +378,36 @@ mod tests {
     }
 
     #[test]
-    fn a_save_leaves_the_state_before_it_alone() {
+    fn a_crash_during_a_save_leaves_the_old_state_or_the_new_one() {
+        let (disk, path) = (SimDisk::new(1), Path::new("/log/hard.state"));
+        let mut file = HardStateFile::open(&disk, path, identity).unwrap();
+        file.saved.hard = HardState { term: Term(8), vote: Some(NodeId(3)) };
+        file.save().unwrap();
+        let old = file.saved;
+        file.saved.hard = HardState { term: Term(9), vote: Some(NodeId(2)) };
+        file.write().unwrap();
+        let open = |image| HardStateFile::open(&image, path, identity).unwrap().saved;
+        let found: Vec<SavedState> = disk.images(200, 1).map(open).collect();
+        assert!(found.iter().all(|state| [old, file.saved].contains(state)), "{found:?}");
+        assert!(found.contains(&old) && found.contains(&file.saved));
+    }
+
+    #[test]
+    fn a_file_with_alternating_pairs_opens_with_its_newest_state() {
         let path = Path::new("/log/hard.state");
-        for saves in 1..5 {
+        for newest in [0, 2] {
             let disk = SimDisk::new(1);
-            let mut file = HardStateFile::open(&disk, path, identity).unwrap();
-            for term in 1..=saves {
-                file.saved.hard.term = Term(term);
-                file.save().unwrap();
-            }
-            let (newest, _) = file.write().unwrap();
-            drop(file);
-            disk.damage(path, newest, &vec![0xee; 8192]);
             let file = HardStateFile::open(&disk, path, identity).unwrap();
-            assert_eq!(file.saved.hard.term, Term(saves), "the other pair");
+            let hard = HardState { term: Term(9), vote: Some(NodeId(2)) };
+            let mut bytes = [0; COVERED];
+            encode(file.sequence + 1, &SavedState { hard, ..file.saved }, &mut bytes);
+            drop(file);
+            for slot in [newest, newest + 1] {
+                disk.damage(path, slot * SLOT, &bytes);
+            }
+            HardStateFile::open(&disk, path, identity).unwrap();
+            let slots = read_slots(&disk, path).unwrap();
+            assert!(slots.iter().all(|slot| slot.is_some_and(|(_, saved)| saved.hard == hard)));
         }
     }
 
@@ -404,22 +422,18 @@ mod tests {
             file.save_at_once().unwrap();
         }
         let want = file.members.take();
-        // The newest pair is damaged where they are noted: the other one has older ones.
-        let newest = file.sequence % 2 * 2 * SLOT;
         drop(file);
         assert_eq!(HardStateFile::open(&disk, path, identity).unwrap().members, want);
-        let older = disk.image(crate::testing::Survival::All);
-        for slot in [0, 1] {
-            older.damage(path, newest + slot * SLOT + 200, &[0xee]);
+        for slot in [0, 1, 3] {
+            disk.damage(path, slot * SLOT + 200, &[0xee]);
         }
-        let mut file = HardStateFile::open(&older, path, identity).unwrap();
-        assert!(file.members.is_some(), "one pair is whole");
+        let mut file = HardStateFile::open(&disk, path, identity).unwrap();
+        assert_eq!(file.members, want, "one slot has them");
         // As version 0.1.0 does.
         file.members = None;
         file.save().unwrap();
-        file.save().unwrap();
         drop(file);
-        assert_eq!(HardStateFile::open(&older, path, identity).unwrap().members, None);
+        assert_eq!(HardStateFile::open(&disk, path, identity).unwrap().members, None);
     }
 
     /// Version 0.1.0 writes the term alone, and zeros behind it.

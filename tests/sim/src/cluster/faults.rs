@@ -121,9 +121,8 @@ impl Sim {
             let Some(region) = region else { continue };
             let mut bytes = vec![0; usize::try_from(region.len()).expect("small")];
             region.read_at(0, &mut bytes).map_err(failed)?;
-            // Where something is written, mostly; and never all copies of term and vote.
+            // Where something is written, mostly. Two hits spare some copies of term and vote.
             let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last as u64 + 1);
-            let used = if file.ends_with("hard.state") { 8192 } else { used };
             let len = [1, 1, 1, 40, 512][pick(&mut self.rng, 5)].min(used);
             let at = self.rng.below(used - len + 1);
             if self.rng.below(4) == 0 {

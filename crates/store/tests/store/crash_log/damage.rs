@@ -572,8 +572,8 @@ fn the_judge_sees_a_cache_that_was_believed() {
         disk.sync_count()
     };
     steps.push(Step::Kill { first: 4, term: 1, size: 1500 });
-    // The directory and two saves of the hard state come before the tail.
-    let (_, wrong) = sweep(&steps, Driver::Right, 12, |disk| disk.lie_at(before + 3));
+    // The directory and a save of the hard state come before the tail.
+    let (_, wrong) = sweep(&steps, Driver::Right, 12, |disk| disk.lie_at(before + 2));
     assert!(!wrong.is_empty(), "the tail was not synced again");
     let (_, wrong) = sweep(&steps[..2], Driver::Trusting, 12, |disk| disk.fail_at(before - 1));
     assert!(!wrong.is_empty(), "a failed sync was acknowledged");
