@@ -34,10 +34,13 @@ pub(crate) async fn check_change(
     let failed = |problems: String| {
         ApiError::Unprocessable(format!("the backup settings were not changed: {problems}"))
     };
-    let probe = open(context, next).await.map_err(|why| failed(format!("node {own}: {why}")))?;
-    let Some(probe) = probe.filter(|_| is_moved) else { return Ok(()) };
-    let began = run(&probe, Probe::begin).await;
-    let first = began.map_err(|why| failed(format!("node {own}: {why}")))?;
+    let failed_here = |why: String| failed(format!("node {own}: {why}"));
+    let Some(probe) = open(context, next).await.map_err(failed_here)? else { return Ok(()) };
+    run(&probe, Probe::check_encryption).await.map_err(failed_here)?;
+    if !is_moved {
+        return Ok(());
+    }
+    let first = run(&probe, Probe::begin).await.map_err(failed_here)?;
 
     let request = BackupProbe { settings: next.clone(), node: own, object: first.clone() };
     let status = context.handle.status();

@@ -24,6 +24,10 @@ pub fn is_location(setting: &str) -> bool {
 #[derive(Debug)]
 pub struct Probe {
     bucket: Bucket,
+    /// The proposed `backup.encrypt_to` is empty.
+    wants_clear_text: bool,
+    /// The cluster would encrypt its uploads.
+    has_recipients: bool,
 }
 
 impl Archiver {
@@ -36,26 +40,32 @@ impl Archiver {
         wanted.map(Recipients::parse).transpose()?;
         let Some(target) = archiver::choose_locally(&seen) else { return Ok(None) };
         let bucket = host.bucket(&target)?;
-        if wanted.is_some_and(|keys| keys.trim().is_empty())
-            && (!target.recipients.is_empty() || has_encrypted_parts(&bucket))
-        {
+        let wants_clear_text = wanted.is_some_and(|keys| keys.trim().is_empty());
+        Ok(Some(Probe { bucket, wants_clear_text, has_recipients: !target.recipients.is_empty() }))
+    }
+}
+
+impl Probe {
+    /// Rejects settings that ask for clear text in an encrypted archive.
+    ///
+    /// The cluster's record covers only the current URL, so this also lists the full backups. The log
+    /// is too long to list within a request; the leader's check of the archive covers it later.
+    pub fn check_encryption(&self) -> Result<(), Fault> {
+        let has_encrypted_backup = || {
+            // `begin` reports a listing that fails.
+            let parts = self.bucket.list_in("parts", None).unwrap_or_default();
+            parts.iter().any(|part| part.name.ends_with(layout::ENCRYPTED))
+        };
+        if self.wants_clear_text && (self.has_recipients || has_encrypted_backup()) {
             return Err(Fault::Config(
                 "the archive is encrypted and never receives clear text: use a new URL for backups \
                  without encryption"
                     .into(),
             ));
         }
-        Ok(Some(Probe { bucket }))
+        Ok(())
     }
-}
 
-/// The record knows only the current URL, in one spelling. [`Probe`] reports a failing listing.
-fn has_encrypted_parts(bucket: &Bucket) -> bool {
-    let parts = bucket.list_in("parts", None).unwrap_or_default();
-    parts.iter().any(|part| part.name.ends_with(layout::ENCRYPTED))
-}
-
-impl Probe {
     /// Creates the directory and writes the first object. Returns its name.
     pub fn begin(&self) -> Result<String, Fault> {
         self.bucket.create()?;
