@@ -136,3 +136,27 @@ fn a_copy_of_a_damaged_database_is_not_used() {
     lab.event(1, done);
     assert!(lab.nodes[&1].core.db().generation() > generation);
 }
+
+/// The snapshot cannot be installed during the sync, and it makes the copy useless.
+#[test]
+fn a_snapshot_that_waits_for_a_sync_causes_no_busy_loop() {
+    let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+    (lab.holds_defrags, lab.holds_snapshots) = (true, true);
+    let waiter = compact(&mut lab, 3);
+    lab.nodes.get_mut(&3).unwrap().slow = true;
+    write(&mut lab, 1);
+    lab.cut(3, &[1, 2]);
+    lab.write_much(1, &[1, 2]);
+    lab.cut.clear();
+    lab.go_on(&ALL, 5);
+    let snapshot = lab.late.pop().expect("node 3 needs a snapshot");
+    lab.arrive(snapshot);
+    let done = run(&mut lab, 3, &Unthrottled);
+    lab.event(3, done);
+    assert_eq!(outcome(&lab, waiter), None);
+
+    lab.finish_sync(3);
+    lab.go_on(&ALL, 10);
+    assert_eq!(outcome(&lab, waiter), Some(&Err(DefragError::Superseded)));
+    assert_eq!(lab.nodes[&3].core.db().state(), lab.nodes[&1].core.db().state());
+}

@@ -22,6 +22,9 @@ use store::{
 use testing::{SimDisk, Survival};
 use wire::{Address, Content, Maintenance, Packet};
 
+/// More consecutive steps than any backlog needs.
+pub(crate) const STEPS_MAX: u64 = 100_000;
+
 /// How eagerly a node writes checkpoints and drops its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Files {
@@ -344,9 +347,11 @@ impl Lab {
             node.core.set_now(Now { wall_ms, mono_us: self.now_us });
             let mut work = Actions::default();
             node.core.handle(event, &mut work)?;
+            let limit = node.count.steps + STEPS_MAX;
             node.core.step(&mut work)?;
             node.count.steps += 1;
             while work.again {
+                assert!(node.count.steps < limit, "node {id} is in a busy loop");
                 node.core.step(&mut work)?;
                 node.count.steps += 1;
             }

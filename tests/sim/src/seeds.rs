@@ -112,7 +112,7 @@ fn pruned_backups_are_not_reported_as_lost() {
 fn rare_situations_break_no_promise_of_the_archive() {
     for (seed, situation) in [
         // An encrypted archive is mounted late. The second seed uploads during the next check.
-        (1_001_042, "clear text beside encrypted objects"),
+        (1_006_147, "clear text beside encrypted objects"),
         (1_001_535, "clear text beside encrypted objects"),
         (1_002_194, "logs dropped before their upload"),
         // A new leader finds the gap.
@@ -125,26 +125,6 @@ fn rare_situations_break_no_promise_of_the_archive() {
         let report = run(Plan::with_archive(seed)).archive;
         assert!(report.count(situation) > 0, "seed {seed} no longer has {situation}: {report:?}");
     }
-}
-
-/// A node finds that the leader lacks `backup.url`, and then never hears from a leader again.
-#[test]
-fn a_node_without_a_leader_reports_nothing_about_its_settings() {
-    assert!(run(Plan::with_archive(1_005_350)).wipes > 0, "the seed no longer loses a disk");
-}
-
-/// The leader fails for good while only learners have its entries, and another voter's log has
-/// promoted one of them.
-#[test]
-fn a_learner_with_the_newest_log_does_not_prevent_an_election() {
-    assert!(run(Plan::with_archive(1_005_986)).wipes > 0, "the seed no longer loses a disk");
-}
-
-/// A defragmentation ends while a received snapshot waits for a sync.
-#[test]
-fn a_waiting_snapshot_causes_no_busy_loop() {
-    let report = run(Plan::of(1_002_552));
-    assert!(report.installed > 0 && report.compactions > 0, "{report:?}");
 }
 
 #[test]

@@ -92,6 +92,7 @@ impl Plan {
 
 /// The situations that a long run must meet, and how often in a hundred seeds.
 const SITUATIONS: &[(&str, u64)] = &[
+    ("alarms about a lost leader", 3),
     ("alarms for a missing directory", 3),
     ("changed URLs", 3),
     ("changed files", 10),

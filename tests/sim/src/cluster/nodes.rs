@@ -3,9 +3,7 @@
 use store::log::frame;
 
 use super::*;
-
-/// More consecutive steps than any backlog needs.
-const STEPS_MAX: u32 = 100_000;
+use crate::scripted::STEPS_MAX;
 
 /// How much of a turn is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ fn newest_full(volume: &Volume) -> u64 {
 }
 
 impl Sim {
-    fn violate(&mut self, machine: usize, what: &str) {
+    pub(super) fn violate(&mut self, machine: usize, what: &str) {
         let who =
             if machine == COPY { "the copy".into() } else { self.nodes[machine].id.to_string() };
         self.wrong.get_or_insert(format!("at {} ms, {who} {what}", self.now / 1000));
@@ -48,7 +48,7 @@ impl Sim {
         let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
             return assert!(status.ranges.is_empty(), "ranges without a check");
         };
-        let began = self.host(machine).expect("it responds").process.listings.borrow()[checked_at];
+        let began = self.host(machine).expect("it responds").process.listing_us(checked_at);
         let mount = self.archive.machines[machine].mount;
         // The status describes the previous volume until the next check.
         if self.archive.machines[machine].mounted_us >= began {

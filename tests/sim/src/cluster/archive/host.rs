@@ -58,12 +58,19 @@ pub(super) struct Process {
     /// When the listing began that the status showed at the start of the uploader's round.
     pub(super) listed_us: Cell<u64>,
     /// When each listing began, by the time that the status would show for it.
-    pub(super) listings: RefCell<BTreeMap<String, u64>>,
+    listings: RefCell<BTreeMap<String, u64>>,
+    /// In this round, it had reported that the leader lacks a URL, and then found no leader.
+    has_outdated_alarm: Cell<bool>,
 }
 
 impl Process {
     pub(super) fn begin_listing(&self, task: &Task) {
         self.listings.borrow_mut().entry(moment::utc(task.wall_ms())).or_insert(task.now_us());
+    }
+
+    /// When the listing began that a status dates at `checked_at`.
+    pub(super) fn listing_us(&self, checked_at: &str) -> u64 {
+        self.listings.borrow()[checked_at]
     }
 
     /// What this process would see as the only voter, with these tables.
@@ -114,6 +121,7 @@ impl Sim {
             checked_us: Cell::default(),
             listed_us: Cell::default(),
             listings: RefCell::default(),
+            has_outdated_alarm: Cell::new(false),
         };
         let host =
             SimHost { task: self.task(), process: Rc::new(process), archiver: Rc::default() };
@@ -170,6 +178,26 @@ impl Sim {
         Some(status)
     }
 
+    /// Whether a machine reports that `backup.url` is set on it, but not on the leader.
+    fn reports_leader_without_url(&self, machine: usize) -> bool {
+        let Some((host, seen)) = self.host(machine).zip(self.observed(machine)) else {
+            return false;
+        };
+        let problem = host.archiver.problem(&seen, self.now / 1000);
+        problem.is_some_and(|text| text.contains("not on the leader"))
+    }
+
+    /// Checks the status, and that an alarm about the leader ends with the contact to it.
+    fn check_round(&mut self, machine: usize) {
+        drop(self.backup_status(machine));
+        if self.host(machine).is_some_and(|host| host.process.has_outdated_alarm.take()) {
+            self.count("alarms about a lost leader");
+            if self.reports_leader_without_url(machine) {
+                self.violate(machine, "has an alarm about a leader that it cannot reach");
+            }
+        }
+    }
+
     fn voter_reports(&self, node: usize) -> Vec<NodeBackups> {
         let Some(core) = self.nodes.get(node).and_then(|it| it.core.as_ref()) else {
             return vec![];
@@ -196,7 +224,7 @@ impl SimHost {
         let mut maintainer = Maintainer::default();
         while !self.is_stopping() {
             maintainer.round(self, &self.archiver).await;
-            self.task.with(move |sim| drop(sim.backup_status(machine))).await;
+            self.task.with(move |sim| sim.check_round(machine)).await;
             self.task.sleep(self.process.plan.timing.round() * 1000).await;
         }
     }
@@ -216,11 +244,10 @@ impl SimHost {
 
     /// Uploads continue during a check, so they can only heed the last one that has a result.
     fn note_listing(&self) {
-        let Process { leads_since, listings, listed_us, .. } = &*self.process;
-        let seen =
-            self.process.observe(Some(leads_since.get().0), 0, &self.process.tables.borrow());
+        let process = &self.process;
+        let seen = process.observe(Some(process.leads_since.get().0), 0, &process.tables.borrow());
         if let Some(wall_ms) = self.archiver.checked_ms(&seen) {
-            listed_us.set(listings.borrow()[&moment::utc(wall_ms)]);
+            process.listed_us.set(process.listing_us(&moment::utc(wall_ms)));
         }
     }
 
@@ -301,9 +328,15 @@ impl Host for SimHost {
 
     async fn ask_leader(&self) -> Option<BackupsBody> {
         let node = self.node()?;
+        let process = self.process.clone();
         let status = self.task.with(move |sim| {
-            let leader = node_of(sim.nodes[node].core.as_ref()?.raft().leader()?.0);
-            (leader != node && sim.reaches(node, leader)).then(|| sim.backup_status(leader))?
+            let leader = sim.nodes[node].core.as_ref()?.raft().leader().map(|id| node_of(id.0));
+            let leader = leader.filter(|leader| *leader != node && sim.reaches(node, *leader));
+            let status = leader.and_then(|leader| sim.backup_status(leader));
+            if status.is_none() && sim.reports_leader_without_url(node) {
+                process.has_outdated_alarm.set(true);
+            }
+            status
         });
         let status = status.await;
         self.task.delay().await;
