@@ -21,7 +21,7 @@ const FAILURES_TO_LEAVE: u32 = 3;
 const PASSES_TO_RETURN: u32 = 2;
 /// How long the removal of the keys may delay the exit, unless `--timeout` is given.
 const REMOVAL: Duration = Duration::from_secs(3);
-/// A request outlasts an election, so that a change of the leader causes no warning.
+/// The shortest default deadline of a request, however short the TTL is.
 const MIN_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Keep keys registered while a service is healthy.

@@ -7,6 +7,8 @@
 //! the winner has every committed entry (Raft 5.4.1). It also rejects both while it is in contact
 //! with a leader, unless that leader requested the election.
 //!
+//! A learner campaigns only if its log prevents an election; see `Raft::blocks_election`.
+//!
 //! A vote is durable before a message mentions it: every message waits in [`super::io`] until the
 //! newest term and vote are on disk. A candidate counts its own vote by the same rule.
 
@@ -15,8 +17,8 @@ use super::quorum::Tally;
 use super::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use super::{Ballots, Raft, Role};
 
-/// How many election timeouts a learner, or a node that has lost its state machine, waits before it
-/// campaigns.
+/// After this many election timeouts without a leader, a node campaigns even if it has lost its
+/// state machine. So does a learner, when it rejects a pre-vote because its own log is newer.
 const LAST_RESORT: u32 = 4;
 
 impl Raft {

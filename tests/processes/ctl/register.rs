@@ -86,7 +86,7 @@ fn an_outage_delays_neither_the_start_nor_the_stop() {
 }
 
 #[test]
-fn a_lost_quorum_is_not_blamed_on_the_surviving_node() {
+fn the_warning_in_an_outage_mentions_the_lost_quorum() {
     no_pauses();
     let mut cluster = Cluster::start(3, "");
     let dir = tempfile::tempdir().expect("a directory");
