@@ -85,7 +85,10 @@ impl JoinRequest {
             return Err(EnrollmentError::UrlInUse { id: *id, url: self.url.clone() });
         }
         let Some(old) = self.replace else { return Ok(None) };
-        if !(1..=roster.last_id).contains(&old) || known == Some(old) {
+        if known == Some(old) {
+            return Err(EnrollmentError::ReplacesItself(old));
+        }
+        if !(1..=roster.last_id).contains(&old) {
             return Err(EnrollmentError::NothingToReplace(old));
         }
         if old == local_id {
@@ -229,5 +232,11 @@ mod tests {
         ] {
             assert_eq!(result, Err(error));
         }
+        let key = records.roster.members[&1].key.clone();
+        let own = JoinRequest { key, url: used.into(), replace: Some(1), ..request(&hash) };
+        assert_eq!(
+            own.check(&records.roster, &members, 2),
+            Err(EnrollmentError::ReplacesItself(1))
+        );
     }
 }

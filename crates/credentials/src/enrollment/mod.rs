@@ -35,6 +35,8 @@ pub enum EnrollmentError {
     UrlInUse { id: u64, url: String },
     #[error("there is no other member {0} to replace")]
     NothingToReplace(u64),
+    #[error("this directory belongs to member {0}; to replace it, join with an empty directory")]
+    ReplacesItself(u64),
     #[error("member {0} is still running; stop it first")]
     StillRunning(u64),
     #[error(

@@ -72,9 +72,9 @@ impl From<EnrollmentError> for ApiError {
             EnrollmentError::NoCaKey => Self::Draining(message),
             EnrollmentError::InvalidToken => Self::Forbidden(message),
             EnrollmentError::UnusableUrl(_) => Self::BadRequest(message),
-            EnrollmentError::NoSuchToken | EnrollmentError::NothingToReplace(_) => {
-                Self::NotFound(message)
-            }
+            EnrollmentError::NoSuchToken
+            | EnrollmentError::NothingToReplace(_)
+            | EnrollmentError::ReplacesItself(_) => Self::NotFound(message),
             EnrollmentError::NotAMember(_)
             | EnrollmentError::Duplicate { .. }
             | EnrollmentError::UrlInUse { .. }
