@@ -211,6 +211,13 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
     rejects_clear_text(&it.url);
     has(&it.ctl(&["backups"], 1), "disabled");
     let unarchived = it.put("k", "3");
+
+    // Nor can backups in clear text move to it.
+    let clear = it.dir.path().join("clear").display().to_string();
+    it.ctl(&["backups", "enable", &clear, "--no-encryption"], 0);
+    it.ctl(&["settings", "unset", "backup.encrypt_to"], 0);
+    has(&it.ctl(&["backups", "enable", &it.url], 1), "the backup settings were not changed");
+    has(&it.ctl(&["backups"], 0), &clear);
     for node in &mut it.cluster.nodes {
         node.signal(Signal::TERM);
         assert_eq!(node.exit_code(), Some(0));

@@ -36,11 +36,11 @@ pub(crate) async fn check_change(
     };
     let failed_here = |why: String| failed(format!("node {own}: {why}"));
     let Some(probe) = open(context, next).await.map_err(failed_here)? else { return Ok(()) };
-    run(&probe, Probe::check_encryption).await.map_err(failed_here)?;
     if !is_moved {
-        return Ok(());
+        return run(&probe, Probe::check_encryption).await.map_err(failed_here);
     }
     let first = run(&probe, Probe::begin).await.map_err(failed_here)?;
+    let encryption = run(&probe, Probe::check_encryption).await;
 
     let request = BackupProbe { settings: next.clone(), node: own, object: first.clone() };
     let status = context.handle.status();
@@ -52,6 +52,7 @@ pub(crate) async fn check_change(
         Ok(())
     });
     drop(ended.await);
+    encryption.map_err(failed_here)?;
     if problems.is_empty() { Ok(()) } else { Err(failed(problems.join("; "))) }
 }
 

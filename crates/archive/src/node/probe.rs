@@ -46,7 +46,7 @@ impl Archiver {
 }
 
 impl Probe {
-    /// Rejects settings that ask for clear text in an encrypted archive.
+    /// Rejects settings that would send clear text to an encrypted archive.
     ///
     /// The cluster's record covers only the current URL, so this also lists the full backups. The log
     /// is too long to list within a request; the leader's check of the archive covers it later.
@@ -56,10 +56,12 @@ impl Probe {
             let parts = self.bucket.list_in("parts", None).unwrap_or_default();
             parts.iter().any(|part| part.name.ends_with(layout::ENCRYPTED))
         };
-        if self.wants_clear_text && (self.has_recipients || has_encrypted_backup()) {
+        let is_conflict =
+            if self.has_recipients { self.wants_clear_text } else { has_encrypted_backup() };
+        if is_conflict {
             return Err(Fault::Config(
-                "the archive is encrypted and never receives clear text: use a new URL for backups \
-                 without encryption"
+                "the archive is encrypted and never receives clear text: set backup.encrypt_to, or \
+                 use a new URL for backups without encryption"
                     .into(),
             ));
         }
