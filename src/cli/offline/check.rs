@@ -80,9 +80,11 @@ fn log_section(log: &LogReport, out: &mut dyn Write) -> io::Result<()> {
         Some(slot) if slot.clean => "clean shutdown",
         Some(_) | None => "unclean shutdown",
     };
+    // The batches have a term and vote too, but not always the last ones.
+    let caveat = if whole == 0 { " (as of the last log entry)" } else { "" };
     writeln!(
         out,
-        "  hard.state: {whole} of 4 slots intact, term {}, {vote}, {stop}",
+        "  hard.state: {whole} of 4 slots intact, term {}, {vote}{caveat}, {stop}",
         log.hard.term
     )?;
     for segment in &log.segments {

@@ -55,6 +55,24 @@ fn segments(lab: &Lab, id: u64) -> Vec<PathBuf> {
 }
 
 #[test]
+fn a_vote_that_rotted_on_the_disk_is_written_again() {
+    let path = Path::new("/log/hard.state");
+    // The vote in one slot and in all of them, and the members in one slot.
+    for offsets in [&[4096 + 64][..], &[64, 4096 + 64, 8192 + 64, 12288 + 64], &[12288 + 190]] {
+        let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+        let voted = lab.nodes[&1].core.log().hard_state();
+        offsets.iter().for_each(|offset| lab.nodes[&1].disk.rot(path, *offset, 0));
+        let (file, offset) = (path.display().to_string(), offsets[0] / 4096 * 4096);
+        assert_eq!(scrub(&mut lab, 1), [Finding::HardState { file, offset }]);
+        assert!(lab.has_alarm(1, Alarm::DiskDamage) && lab.leads(1));
+        assert_eq!(scrub(&mut lab, 1), []);
+        lab.crash(1);
+        lab.start(1);
+        assert_eq!(lab.nodes[&1].core.log().hard_state(), voted);
+    }
+}
+
+#[test]
 fn entries_that_rotted_on_the_disk_are_written_again() {
     let labs = [Lab::alone(Files::Lazy), Lab::settled(3, |_| Files::Lazy, 1)];
     for (mut lab, all) in labs.into_iter().zip([&ALL[..1], &ALL]) {

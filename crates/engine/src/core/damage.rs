@@ -2,6 +2,7 @@
 //!
 //! * *Log entries*: an entry that memory still has intact is written again. Other entries are
 //!   fetched from the peers, as after a start.
+//! * *Term and vote*: they are written again from memory.
 //! * *The database*: it is written again from memory. If memory is corrupt as well, the database is
 //!   rebuilt from the peers.
 //! * *A meta page*: the other meta page is intact, and the next checkpoint but one overwrites the
@@ -17,7 +18,7 @@ impl<W> Core<W> {
     /// Gives the scrubber the log and a pinned checkpoint to verify.
     pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) {
         self.health.scrubbed = self.db.generation();
-        actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()));
+        actions.scrub = Some(Scrub::new(&self.log, self.db.pin()));
     }
 
     pub(super) fn handle_finding(&mut self, finding: &Finding) {
@@ -35,6 +36,7 @@ impl<W> Core<W> {
                     }
                 }
             }
+            Finding::HardState { .. } => self.log.stage_hard_state(self.log.hard_state()),
             Finding::Db { page, .. } => {
                 if self.health.scrubbed == self.db.generation() && !self.is_rebuilding() {
                     self.db.doubt(*page);

@@ -372,6 +372,10 @@ fn log_recovery(parts: &Parts, recovered: &Recovered, metrics: &Metrics) {
     if let Some(cut) = &recovered.cut {
         telemetry::log!(WARN, %cut, "truncated a torn tail of the log; none of it was acknowledged");
     }
+    if recovered.repaired_slots > 0 {
+        let slots = recovered.repaired_slots;
+        telemetry::log!(ERROR, slots, "hard.state was corrupt; repaired it from an intact slot");
+    }
     if !recovered.damaged.is_empty() {
         let entries = &recovered.damaged;
         telemetry::log!(

@@ -5,12 +5,12 @@
 //! is noticed only when the cache has dropped the page, and by then the copies of the other nodes
 //! may be corrupt too.
 //!
-//! It reads the headers, batches and frames of all segments of the log, and of the current one up
-//! to the durable position. Of the database it reads the last durable checkpoint, which it pins.
-//! Every page is compared with the checksum in its parent: after a lost write the disk has an old
-//! page, whose own checksum matches.
+//! It reads `hard.state`, and the headers, batches and frames of all segments of the log, up to the
+//! durable position. Of the database it reads the last durable checkpoint, which it pins. Every page
+//! is compared with the checksum in its parent: after a lost write the disk has an old page, whose
+//! own checksum matches.
 //!
-//! Out of scope: repair, and the hard state, which is read at every start and written often.
+//! It repairs nothing.
 
 use std::fmt;
 use std::io;
@@ -22,12 +22,13 @@ use crate::db::meta::Meta;
 use crate::db::page::{Child, Kind, OverflowRun, View};
 use crate::db::snapshot::PinnedCheckpoint;
 use crate::db::tree::{HEIGHT_MAX, key_run, value_run};
+use crate::disk::Region;
 use crate::disk::map::{AppendMap, PAGE};
 use crate::error::StoreError;
-use crate::log::frame;
 use crate::log::frame::FrameHeader;
 use crate::log::reader::LogReader;
 use crate::log::segment::{ALIGN, BATCH, BatchHeader, HEADER, SegmentHeader};
+use crate::log::{Log, frame, hard_state};
 use raft::types::Index;
 
 /// Bytes to read at a time.
@@ -46,6 +47,13 @@ pub enum Finding {
         first: Index,
         /// The last entry that may be affected. Below `first` if there is none.
         last: Index,
+    },
+    /// In `hard.state`.
+    HardState {
+        /// The file.
+        file: String,
+        /// Offset of the first corrupt slot.
+        offset: u64,
     },
     /// In a page or an overflow run of the database.
     Db {
@@ -76,6 +84,7 @@ impl Finding {
     pub fn file(&self) -> &str {
         match self {
             Self::Log { file, .. }
+            | Self::HardState { file, .. }
             | Self::Db { file, .. }
             | Self::Meta { file, .. }
             | Self::Marker { file } => file,
@@ -86,7 +95,7 @@ impl Finding {
     #[must_use]
     pub fn offset(&self) -> u64 {
         match self {
-            Self::Log { offset, .. } => *offset,
+            Self::Log { offset, .. } | Self::HardState { offset, .. } => *offset,
             Self::Marker { .. } => 0,
             Self::Db { page, .. } | Self::Meta { slot: page, .. } => {
                 page.saturating_mul(PAGE as u64)
@@ -102,6 +111,7 @@ impl fmt::Display for Finding {
             Self::Log { first, last, .. } if first > last => write!(f, "no entry is affected"),
             Self::Log { first, last, .. } => write!(f, "entries {} to {}", first.0, last.0),
             Self::Db { page, pages, .. } => write!(f, "{pages} pages from page {page}"),
+            Self::HardState { .. } => write!(f, "a copy of the term and vote"),
             Self::Meta { .. } => write!(f, "the meta page"),
             Self::Marker { .. } => write!(f, "the marker file"),
         }
@@ -127,6 +137,8 @@ pub struct ScrubProgress {
 /// One pass over log and database. Between steps it keeps its position and a limited list of pages.
 #[derive(Debug)]
 pub struct Scrub {
+    /// The name of `hard.state` and the file, until it is read.
+    hard_state: Option<(String, Arc<dyn Region>)>,
     log: LogReader,
     /// The next segment; `None`: the log is finished.
     number: Option<u32>,
@@ -202,7 +214,7 @@ fn is_lost(error: &StoreError) -> bool {
 impl Scrub {
     /// A new pass over a log and a checkpoint.
     #[must_use]
-    pub fn new(log: LogReader, checkpoint: Option<PinnedCheckpoint>) -> Self {
+    pub fn new(log: &Log, checkpoint: Option<PinnedCheckpoint>) -> Self {
         let mut todo = Vec::new();
         if let Some(PinnedCheckpoint { meta, .. }) = &checkpoint {
             todo.extend(PendingRead::roots(meta));
@@ -212,7 +224,8 @@ impl Scrub {
             todo.push(PendingRead::Meta);
         }
         let (number, done) = (Some(0), ScrubProgress::default());
-        Self { log, number, segment: None, checkpoint, todo, done }
+        let hard_state = Some(log.hard_state_file());
+        Self { hard_state, log: log.reader(), number, segment: None, checkpoint, todo, done }
     }
 
     /// Reads about `budget` bytes, or less if nothing is left.
@@ -221,7 +234,11 @@ impl Scrub {
     /// `Io` if reading fails for another reason than damage.
     pub fn step(&mut self, budget: u64) -> Result<ScrubProgress, StoreError> {
         while self.done.log_bytes + self.done.db_bytes < budget && !self.done.done {
-            if self.number.is_some() {
+            if let Some((file, region)) = self.hard_state.take() {
+                let found = hard_state::find_corrupt_slot(&*region)
+                    .or_else(|error| if is_lost(&error) { Ok(Some(0)) } else { Err(error) })?;
+                self.done.findings.extend(found.map(|offset| Finding::HardState { file, offset }));
+            } else if self.number.is_some() {
                 self.log_step()?;
             } else if let Some(todo) = self.todo.pop() {
                 self.db_step(todo)?;

@@ -2,7 +2,9 @@
 //!
 //! The file has four slots of one page each. A save writes all of them and syncs once, so any one
 //! slot is enough to recover the state. The state fits in a sector, so a crash leaves each slot with
-//! the old state or the new one. The newest valid slot wins.
+//! the old state or the new one. The newest valid slot wins. The members may span sectors, and have
+//! their own checksum. If a crash tears them in every slot, the next start takes them from the
+//! database.
 //!
 //! No slot keeps the previous state. If the disk lost the others, the node would start from that
 //! slot without a vote that it has sent. Saving the slots in two steps would avoid that too, but
@@ -104,6 +106,8 @@ pub(crate) struct HardStateFile {
     sequence: u64,
     pub(crate) saved: SavedState,
     pub(crate) members: Option<NotedMembers>,
+    /// The number of slots that were corrupt when the file was opened.
+    pub(crate) repaired_slots: u64,
 }
 
 impl HardStateFile {
@@ -119,12 +123,14 @@ impl HardStateFile {
         };
         let (mut newest, mut members): (Option<(u64, SavedState)>, Option<NotedMembers>) =
             (None, None);
+        let mut repaired_slots = SLOTS;
         for slot in 0..SLOTS {
             let mut bytes = [0; SLOT_BYTES];
             if region.len() >= (slot + 1) * SLOT {
                 region.read_at(slot * SLOT, &mut bytes)?;
             }
             let Some(found) = bytes.first_chunk().and_then(decode) else { continue };
+            repaired_slots -= 1;
             if newest.is_none_or(|(sequence, _)| found.0 > sequence) {
                 newest = Some(found);
             }
@@ -141,7 +147,7 @@ impl HardStateFile {
             offset: 0,
             why: "none of its four slots is valid; this node's term and vote are lost".into(),
         })?;
-        let mut file = Self { region: region.into(), sequence, saved, members };
+        let mut file = Self { region: region.into(), sequence, saved, members, repaired_slots };
         // What was read may be in the page cache only, or in a single slot.
         file.save()?;
         Ok(file)
@@ -165,7 +171,8 @@ impl HardStateFile {
             install: None,
             amnesia: None,
         };
-        let mut file = Self { region: region.into(), sequence: 0, saved, members: None };
+        let mut file =
+            Self { region: region.into(), sequence: 0, saved, members: None, repaired_slots: 0 };
         file.save()?;
         disk.rename(&draft, path)?;
         disk.sync_dir(&parent(path))?;
@@ -186,7 +193,7 @@ impl HardStateFile {
         Ok((0, SLOTS * SLOT))
     }
 
-    /// The file, for a [`super::SyncJob`].
+    /// The file, for a [`super::SyncJob`] or a scrub.
     pub(crate) fn region(&self) -> Arc<dyn Region> {
         self.region.clone()
     }
@@ -288,6 +295,25 @@ fn decode_members(bytes: &[u8; SLOT_BYTES]) -> Option<NotedMembers> {
     (at.index.0 <= REACHABLE).then_some(NotedMembers { at, membership })
 }
 
+/// Reads the file from the disk, bypassing the page cache. Returns the offset of the first corrupt
+/// slot.
+pub(crate) fn find_corrupt_slot(region: &dyn Region) -> Result<Option<u64>, StoreError> {
+    let is_intact = |offset| {
+        let mut bytes = [0; SLOT_BYTES];
+        region.read_disk(offset, &mut bytes)?;
+        let has_members = half(&bytes, 164) != Some(0);
+        let state = bytes.first_chunk().and_then(decode);
+        Ok::<_, StoreError>(state.is_some() && (!has_members || decode_members(&bytes).is_some()))
+    };
+    for offset in (0..SLOTS).map(|slot| slot * SLOT) {
+        // The first read may have overlapped a save.
+        if !is_intact(offset)? && !is_intact(offset)? {
+            return Ok(Some(offset));
+        }
+    }
+    Ok(None)
+}
+
 /// All slots of the file at `path`, for inspection; `None` stands for a damaged slot. Empty if the
 /// file does not exist.
 pub(crate) fn read_slots(
@@ -370,7 +396,10 @@ mod tests {
                 disk.damage(path, slot * SLOT + 60, &[0xee]);
             }
             match HardStateFile::open(&disk, path, identity) {
-                Ok(file) => assert_eq!((file.saved, damaged < 15), (want, true)),
+                Ok(file) => {
+                    assert_eq!((file.saved, damaged < 15), (want, true));
+                    assert_eq!(file.repaired_slots, u64::from(damaged.count_ones()));
+                }
                 Err(StoreError::Corrupt { .. }) => assert_eq!(damaged, 15),
                 Err(error) => panic!("{error}"),
             }

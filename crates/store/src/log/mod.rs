@@ -91,6 +91,8 @@ pub struct Recovered {
     pub damaged: Vec<(Index, Index)>,
     /// Set if acknowledged entries may be missing. None of them is later than this one.
     pub amnesia: Option<LogId>,
+    /// The number of corrupt slots in `hard.state` that this recovery has rewritten.
+    pub repaired_slots: u64,
     /// Why this recovery lost entries, if it did.
     pub lost: Option<String>,
     /// Files that this recovery moved to the quarantine directory.
@@ -278,6 +280,7 @@ impl Log {
             cut: found.cut,
             damaged: log.damaged.clone(),
             amnesia: log.hard.saved.amnesia,
+            repaired_slots: log.hard.repaired_slots,
             lost,
             quarantined,
         };
@@ -642,6 +645,11 @@ impl Log {
         {
             self.rules.insert(index, rules);
         }
+    }
+
+    /// The name of `hard.state`, and the open file.
+    pub(crate) fn hard_state_file(&self) -> (String, Arc<dyn Region>) {
+        (self.options.dir.join("hard.state").display().to_string(), self.hard.region())
     }
 
     /// A handle for reading the log on any thread.

@@ -92,7 +92,7 @@ impl Store {
     }
 
     fn scrub(&mut self) -> Scrub {
-        Scrub::new(self.log.reader(), self.db.pin())
+        Scrub::new(&self.log, self.db.pin())
     }
 
     fn findings(&mut self) -> Vec<Finding> {
@@ -156,7 +156,7 @@ fn every_bit_that_rots_below_a_good_cache_is_found_at_its_place() {
                     assert!(offset < end, "{finding} does not hold byte {offset}");
                     1
                 }
-                Finding::Meta { .. } | Finding::Marker { .. } => 2,
+                Finding::HardState { .. } | Finding::Meta { .. } | Finding::Marker { .. } => 2,
             }] += 1;
         }
     }

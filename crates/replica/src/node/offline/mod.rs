@@ -547,7 +547,7 @@ pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
         return remedy.clone();
     }
     let text = |repair, text: &str| (repair, text.to_owned());
-    let replace = "repairable from peers, which have a copy: replace this node as \"Replace a \
+    let replace = "repairable from peers, which have the keys: replace this node as \"Replace a \
                    machine\" in docs/members.md says";
     let save = "not repairable: this is the only node; restore a backup, or save what was written \
      before the corruption: `mmapd dump >keys`, move the files away, then `mmapd import \

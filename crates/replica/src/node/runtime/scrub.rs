@@ -184,7 +184,9 @@ impl Scrubber {
 
     fn report(&self, finding: &Finding) {
         match finding {
-            Finding::Log { .. } => self.metrics.scrub.findings_log.increment(1),
+            Finding::Log { .. } | Finding::HardState { .. } => {
+                self.metrics.scrub.findings_log.increment(1)
+            }
             Finding::Db { .. } | Finding::Meta { .. } | Finding::Marker { .. } => {
                 self.metrics.scrub.findings_db.increment(1);
             }
