@@ -6,9 +6,9 @@
 //! their own checksum. If a crash tears them in every slot, the next start takes them from the
 //! database.
 //!
-//! No slot keeps the previous state. If the disk lost the others, the node would start from that
-//! slot without a vote that it has sent. Saving the slots in two steps would avoid that too, but
-//! would double the duration of an election on a slow disk.
+//! Keeping the previous state in a slot would be unsafe: if the other slots became corrupt, the node
+//! would forget its last vote and could vote twice in a term. Writing and syncing the slots in two
+//! halves would be safe, but would double the duration of an election on a slow disk.
 //!
 //! Little-endian, in each slot:
 //!
@@ -179,8 +179,8 @@ impl HardStateFile {
         Ok(file)
     }
 
-    /// Overwrites all slots with the current state. Returns the range to sync.
-    pub(crate) fn write(&mut self) -> Result<(u64, u64), StoreError> {
+    /// Overwrites all slots with the current state. [`sync`] makes them durable.
+    pub(crate) fn write(&mut self) -> Result<(), StoreError> {
         self.sequence += 1;
         let mut bytes = vec![0; SLOT_BYTES];
         encode(self.sequence, &self.saved, &mut bytes);
@@ -190,7 +190,7 @@ impl HardStateFile {
         for slot in 0..SLOTS {
             self.region.write_at(slot * SLOT, &bytes)?;
         }
-        Ok((0, SLOTS * SLOT))
+        Ok(())
     }
 
     /// The file, for a [`super::SyncJob`] or a scrub.
@@ -200,7 +200,7 @@ impl HardStateFile {
 
     /// Writes and syncs, even while a [`super::SyncJob`] syncs the previous state.
     pub(crate) fn save_at_once(&mut self) -> Result<(), StoreError> {
-        self.region.sync(0, SLOTS * SLOT)?;
+        sync(&*self.region)?;
         self.save()
     }
 
@@ -224,9 +224,14 @@ impl HardStateFile {
 
     /// Writes and syncs.
     pub(crate) fn save(&mut self) -> Result<(), StoreError> {
-        let (offset, len) = self.write()?;
-        self.region.sync(offset, len)
+        self.write()?;
+        sync(&*self.region)
     }
+}
+
+/// Makes all slots durable.
+pub(crate) fn sync(region: &dyn Region) -> Result<(), StoreError> {
+    region.sync(0, SLOTS * SLOT)
 }
 
 fn encode(sequence: u64, saved: &SavedState, bytes: &mut [u8]) {

@@ -163,7 +163,7 @@ pub struct Log {
 #[derive(Debug)]
 #[must_use = "nothing is durable before it has run"]
 pub struct SyncJob {
-    hard: Option<(Arc<dyn Region>, u64, u64)>,
+    hard: Option<Arc<dyn Region>>,
     log: Option<(Arc<AppendMap>, u64, u64)>,
     io: IoToken,
 }
@@ -180,8 +180,8 @@ impl SyncJob {
     /// # Errors
     /// `Io`: the process must exit, and no entry of the batch may be acknowledged.
     pub fn run(self) -> Result<Synced, StoreError> {
-        if let Some((region, offset, len)) = self.hard {
-            region.sync(offset, len)?;
+        if let Some(region) = self.hard {
+            hard_state::sync(&*region)?;
         }
         if let Some((map, offset, len)) = self.log {
             map.sync(offset, len)?;
@@ -398,8 +398,8 @@ impl Log {
         if self.hard_staged {
             self.hard_staged = false;
             self.note_durable();
-            let (offset, len) = self.hard.write()?;
-            job.hard = Some((self.hard.region(), offset, len));
+            self.hard.write()?;
+            job.hard = Some(self.hard.region());
         }
         let mut end = self.synced;
         if !self.staged.entries.is_empty() {
