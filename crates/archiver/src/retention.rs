@@ -20,7 +20,7 @@ pub(crate) fn base(
     })
 }
 
-/// The entry from which on the archive must be complete. An earlier leader's clock may have been
+/// The oldest entry that the archive must still contain. An earlier leader's clock may have been
 /// ahead of this node's, so only the destination's clock limits what that leader has pruned.
 pub(crate) fn oldest_retained(inventory: &Inventory, recorded: u64, retention_ms: u64) -> u64 {
     base(inventory, recorded, u64::MAX, retention_ms).map_or(0, |full| full.manifest.index)

@@ -121,7 +121,7 @@ impl Sim {
             let Some(region) = region else { continue };
             let mut bytes = vec![0; usize::try_from(region.len()).expect("small")];
             region.read_at(0, &mut bytes).map_err(failed)?;
-            // Where something is written, mostly. Two hits spare some copies of term and vote.
+            // Stay within the written part. Two hits cannot corrupt all four slots of `hard.state`.
             let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last as u64 + 1);
             let len = [1, 1, 1, 40, 512][pick(&mut self.rng, 5)].min(used);
             let at = self.rng.below(used - len + 1);

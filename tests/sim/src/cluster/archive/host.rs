@@ -59,7 +59,7 @@ pub(super) struct Process {
     pub(super) listed_us: Cell<u64>,
     /// When each listing began, by the time that the status would show for it.
     listings: RefCell<BTreeMap<String, u64>>,
-    /// In this round, it had reported that the leader lacks a URL, and then found no leader.
+    /// In this round, it could not reach a leader while its alarm said that the leader has no URL.
     has_outdated_alarm: Cell<bool>,
 }
 
@@ -68,7 +68,7 @@ impl Process {
         self.listings.borrow_mut().entry(moment::utc(task.wall_ms())).or_insert(task.now_us());
     }
 
-    /// When the listing began that a status dates at `checked_at`.
+    /// The start of the listing that a status reports as `checked_at`.
     pub(super) fn listing_us(&self, checked_at: &str) -> u64 {
         self.listings.borrow()[checked_at]
     }
@@ -187,7 +187,7 @@ impl Sim {
         problem.is_some_and(|text| text.contains("not on the leader"))
     }
 
-    /// Checks the status, and that an alarm about the leader ends with the contact to it.
+    /// Checks the status, and that a node that cannot reach the leader clears its alarm about it.
     fn check_round(&mut self, machine: usize) {
         drop(self.backup_status(machine));
         if self.host(machine).is_some_and(|host| host.process.has_outdated_alarm.take()) {
