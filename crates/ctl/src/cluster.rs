@@ -345,6 +345,7 @@ pub(super) async fn scrub(common: &Common) -> Result<(), Failure> {
     })?;
     match done.findings.len() {
         0 => Ok(()),
+        1 => Err(Failure::other("1 location is corrupt")),
         damaged => Err(Failure::other(format!("{damaged} locations are corrupt"))),
     }
 }

@@ -193,6 +193,21 @@ fn name_of(map: &AppendMap) -> String {
     Path::new(map.name()).with_extension("seg").display().to_string()
 }
 
+/// The offset of the first slot of `hard.state` that is corrupt or missing.
+fn find_corrupt_slot(region: &dyn Region) -> Result<Option<u64>, StoreError> {
+    let is_intact = |offset| {
+        hard_state::is_slot_intact(region, offset)
+            .or_else(|error| if is_lost(&error) { Ok(false) } else { Err(error) })
+    };
+    for offset in hard_state::slot_offsets() {
+        // The first read may have overlapped a save.
+        if !is_intact(offset)? && !is_intact(offset)? {
+            return Ok(Some(offset));
+        }
+    }
+    Ok(None)
+}
+
 /// Does the file end before these bytes?
 fn is_lost(error: &StoreError) -> bool {
     match error {
@@ -235,8 +250,7 @@ impl Scrub {
     pub fn step(&mut self, budget: u64) -> Result<ScrubProgress, StoreError> {
         while self.done.log_bytes + self.done.db_bytes < budget && !self.done.done {
             if let Some((file, region)) = self.hard_state.take() {
-                let found = hard_state::find_corrupt_slot(&*region)
-                    .or_else(|error| if is_lost(&error) { Ok(Some(0)) } else { Err(error) })?;
+                let found = find_corrupt_slot(&*region)?;
                 self.done.findings.extend(found.map(|offset| Finding::HardState { file, offset }));
             } else if self.number.is_some() {
                 self.log_step()?;

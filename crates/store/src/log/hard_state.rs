@@ -300,27 +300,22 @@ fn decode_members(bytes: &[u8; SLOT_BYTES]) -> Option<NotedMembers> {
     (at.index.0 <= REACHABLE).then_some(NotedMembers { at, membership })
 }
 
-/// Reads the file from the disk, bypassing the page cache. Returns the offset of the first corrupt
-/// slot.
-pub(crate) fn find_corrupt_slot(region: &dyn Region) -> Result<Option<u64>, StoreError> {
-    let is_intact = |offset| {
-        let mut bytes = [0; SLOT_BYTES];
-        region.read_disk(offset, &mut bytes)?;
-        let has_members = half(&bytes, 164) != Some(0);
-        let state = bytes.first_chunk().and_then(decode);
-        Ok::<_, StoreError>(state.is_some() && (!has_members || decode_members(&bytes).is_some()))
-    };
-    for offset in (0..SLOTS).map(|slot| slot * SLOT) {
-        // The first read may have overlapped a save.
-        if !is_intact(offset)? && !is_intact(offset)? {
-            return Ok(Some(offset));
-        }
-    }
-    Ok(None)
+/// The offsets of the slots.
+pub(crate) fn slot_offsets() -> impl Iterator<Item = u64> {
+    (0..SLOTS).map(|slot| slot * SLOT)
+}
+
+/// Verifies a slot of an open file on the disk, bypassing the page cache.
+pub(crate) fn is_slot_intact(region: &dyn Region, offset: u64) -> Result<bool, StoreError> {
+    let mut bytes = [0; SLOT_BYTES];
+    region.read_disk(offset, &mut bytes)?;
+    let has_members = half(&bytes, 164) != Some(0);
+    let state = bytes.first_chunk().and_then(decode);
+    Ok(state.is_some() && (!has_members || decode_members(&bytes).is_some()))
 }
 
 /// All slots of the file at `path`, for inspection; `None` stands for a damaged slot. Empty if the
-/// file does not exist.
+/// file does not exist. The members are not verified, because a crash may have torn them.
 pub(crate) fn read_slots(
     disk: &dyn Disk,
     path: &Path,

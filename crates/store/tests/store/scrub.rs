@@ -370,3 +370,20 @@ fn a_real_disk_gives_any_range_also_of_a_file_that_was_removed() {
     }
     assert!(region.read_disk(30_000, &mut [0; 2]).is_err(), "beyond the end");
 }
+
+#[test]
+fn the_first_missing_slot_of_a_truncated_hard_state_is_reported() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let options =
+        LogOptions { dir: dir.path().join("log"), segment_bytes: 16 << 10, repairable: false };
+    let path = options.dir.join("hard.state");
+    let disk = Arc::new(LinuxDisk::new(None));
+    let (log, _) = Log::open(disk, options, NodeId(1), || IDENTITY).unwrap();
+    let (_, mut db) = open(&SimDisk::new(1));
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+    for (len, offset) in [(3 * 4096 + 100, 3 * 4096), (4096, 4096), (0, 0)] {
+        file.set_len(len).unwrap();
+        let findings = finish(&mut Scrub::new(&log, db.pin()));
+        assert_eq!(findings, [Finding::HardState { file: path.display().to_string(), offset }]);
+    }
+}
