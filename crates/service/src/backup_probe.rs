@@ -40,20 +40,26 @@ pub(crate) async fn check_change(
         return run(&probe, Probe::check_encryption).await.map_err(failed_here);
     }
     let first = run(&probe, Probe::begin).await.map_err(failed_here)?;
-    let encryption = run(&probe, Probe::check_encryption).await;
-
     let request = BackupProbe { settings: next.clone(), node: own, object: first.clone() };
-    let status = context.handle.status();
-    let others = status.members.iter().filter(|member| member.voter && !member.is_self);
-    let problems = join_all(others.map(|member| ask(context, member.id, &request))).await;
-    let problems: Vec<_> = problems.into_iter().filter_map(Result::err).collect();
+    let result = match run(&probe, Probe::check_encryption).await {
+        Ok(()) => ask_voters(context, &request).await.map_err(failed),
+        Err(why) => Err(failed_here(why)),
+    };
     let ended = run(&probe, |probe| {
         probe.end(first);
         Ok(())
     });
     drop(ended.await);
-    encryption.map_err(failed_here)?;
-    if problems.is_empty() { Ok(()) } else { Err(failed(problems.join("; "))) }
+    result
+}
+
+/// Asks the other voters to join the test. The error lists their problems.
+async fn ask_voters(context: &RequestContext, request: &BackupProbe) -> Result<(), String> {
+    let status = context.handle.status();
+    let others = status.members.iter().filter(|member| member.voter && !member.is_self);
+    let results = join_all(others.map(|member| ask(context, member.id, request))).await;
+    let problems: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }
 
 async fn ask(context: &RequestContext, id: u64, request: &BackupProbe) -> Result<(), String> {
