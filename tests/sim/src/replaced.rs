@@ -108,6 +108,31 @@ fn a_node_with_entries_that_were_replaced_tells_the_others_and_ends() {
     }
 }
 
+/// Only entries that a node knows to be committed are protected from replacement.
+#[test]
+fn a_clean_shutdown_records_the_commit_index() {
+    // With idle ticks, the follower writes its mark before it learns of the commit.
+    for (idle_ticks, is_stopped) in [(0, false), (0, true), (5, false), (5, true)] {
+        let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+        let last = lab.raft(3).last().index.next();
+        lab.put(1, "color", "blue");
+        lab.deliver_until(&ALL, |lab| lab.raft(3).last().index == last);
+        lab.tick(3, idle_ticks);
+        lab.deliver(&ALL);
+        while lab.get(3, "color").is_none() {
+            lab.tick(1, 1);
+            lab.deliver(&ALL);
+        }
+        if is_stopped {
+            lab.nodes.get_mut(&3).expect("it runs").core.stop().expect("a clean shutdown");
+        }
+        lab.crash(3);
+        lab.start(3);
+        let known = if is_stopped { last } else { last.prev() };
+        assert_eq!(lab.raft(3).commit(), known, "{idle_ticks} idle ticks, stopped: {is_stopped}");
+    }
+}
+
 /// The same log with the newest entries missing, or with some that were never committed, is no reason.
 #[test]
 fn entries_that_were_not_committed_may_be_replaced() {

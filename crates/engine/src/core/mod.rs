@@ -857,6 +857,7 @@ impl<W> Core<W> {
         if self.log.has_staged() {
             return Ok(()); // the disk is full; it was never acknowledged
         }
+        self.log.set_commit(self.commit);
         self.log.mark_clean()
     }
 

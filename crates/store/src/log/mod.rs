@@ -154,7 +154,10 @@ pub struct Log {
     pub(super) proven: u64,
     /// The end of the batch that is being made durable.
     pub(super) syncing: Option<u64>,
-    commit: Index,
+    /// The commit index for the next batch.
+    pub(super) commit: Index,
+    /// The newest commit index in a written batch.
+    pub(super) written_commit: Index,
     pub(super) written: LogId,
     pub(super) spares: SpareSegments,
 }
@@ -251,6 +254,7 @@ impl Log {
             proven: 0,
             syncing: None,
             commit: Index(0),
+            written_commit: found.commit,
             written: LogId::default(),
             spares: SpareSegments::default(),
         };
@@ -488,6 +492,7 @@ impl Log {
             active.appender.append(rest)?;
         }
         self.proven = self.proven.max(self.synced);
+        self.written_commit = self.written_commit.max(self.commit);
         if flags & (MARK | SEAL) == 0 {
             self.unproven = header.position + (BATCH + frames.len()) as u64;
         }

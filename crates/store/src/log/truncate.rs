@@ -103,13 +103,20 @@ impl Log {
         self.hard.save()
     }
 
-    /// Durably records a clean shutdown. The next recovery then treats any damage as corruption
-    /// instead of a torn write.
+    /// Durably records a clean shutdown and the commit index. The next recovery then treats any
+    /// damage as corruption instead of a torn write.
     ///
     /// # Errors
     /// `Io`: the process must exit.
     pub fn mark_clean(&mut self) -> Result<(), StoreError> {
         assert!(self.syncing.is_none() && !self.has_staged(), "everything is durable");
+        // Entries are committed after their batch is written, so only a later batch can record it.
+        if self.commit > self.written_commit
+            && let Some((map, offset, len)) = self.write_mark()?
+        {
+            map.sync(offset, len)?;
+            self.synced = self.position();
+        }
         self.hard.saved.clean = true;
         self.note_durable();
         self.hard.save()

@@ -252,6 +252,8 @@ impl Run {
             }
             Step::Reopen { clean } => {
                 if *clean {
+                    let (last, _) = self.acked.log.last();
+                    self.log().set_commit(last.index);
                     self.log().mark_clean()?;
                 }
                 self.open()?;
