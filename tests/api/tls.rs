@@ -447,8 +447,7 @@ fn a_cluster_moves_to_https_in_two_rounds_under_writes() {
         Client::new(nodes.iter().map(|node| format!("http://{}", node.addr))).expect("URLs")
     };
     let stop = |node: &mut Node| {
-        node.signal(Signal::TERM);
-        assert_eq!(node.exit_code(), Some(0));
+        node.stop();
     };
 
     // First certificates, node by node. Some keep their list of members, with https for themselves.

@@ -339,7 +339,6 @@ fn a_single_node_uploads_its_last_writes_when_it_shuts_down() {
     it.cluster.start_all();
     it.archived(1);
     let last = it.put("k", "v");
-    it.cluster.nodes[0].signal(rustix::process::Signal::TERM);
-    assert_eq!(it.cluster.nodes[0].exit_code(), Some(0));
+    it.cluster.nodes[0].stop();
     has(&it.restore(&[], 0).0, &format!("--revision {last}\n"));
 }

@@ -219,8 +219,7 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
     has(&it.ctl(&["backups", "enable", &it.url], 1), "the backup settings were not changed");
     has(&it.ctl(&["backups"], 0), &clear);
     for node in &mut it.cluster.nodes {
-        node.signal(Signal::TERM);
-        assert_eq!(node.exit_code(), Some(0));
+        node.stop();
     }
     it.restore(&["--identity=../key", "--revision", &unarchived.to_string()], 1);
 }

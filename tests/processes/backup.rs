@@ -9,7 +9,6 @@ use std::process::{Command, Output, Stdio};
 
 use crate::lost_databases::damage;
 use process::{Client, Cluster, Node, Reply, free_port, wait};
-use rustix::process::Signal;
 
 const BUMP: u64 = 1_000_000_000;
 
@@ -384,8 +383,7 @@ fn a_damaged_database_gives_no_backup() {
     fill(&mut node.client(), 600);
     // It brings all keys into the database.
     backup(&mut node.client());
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     assert!(damage(&dir.path().join("db"), "key/150") > 0);
     node.start();
     assert!(node.client().get("/v1/backup").is_err(), "it ends early");
@@ -426,6 +424,21 @@ fn between_nodes(node: &Node, status: &str) -> u64 {
     });
     of.map(|line| line.rsplit(' ').next().and_then(|n| n.parse::<u64>().ok()).expect("a count"))
         .sum()
+}
+
+#[test]
+fn the_export_of_a_stopped_member_has_every_key_that_it_served() {
+    let mut cluster = Cluster::start(3, "");
+    for at in 0..3 {
+        let (node, key) = (&mut cluster.nodes[at], format!("last/{at}"));
+        assert_eq!(node.client().put(&key, "blue").expect("a response").status, 201);
+        assert_eq!(node.client().read(&key).expect("a response").text(), "blue");
+        node.stop();
+        let export = run(&node.dir, "export", &["--config", "node.toml"]);
+        ends(&export, 0, &format!("exported {} key", at + 1));
+        assert!(String::from_utf8_lossy(&export.stdout).contains(&key));
+        cluster.start_all();
+    }
 }
 
 #[test]
@@ -509,8 +522,7 @@ fn a_node_alone_is_backed_up_without_being_started() {
     holds(&mut new.client(), 30);
 
     // Stopped as asked, everything is in the database; then the disk takes it.
-    new.signal(Signal::TERM);
-    assert_eq!(new.exit_code(), Some(0));
+    new.stop();
     let path = new.dir.join("db");
     let mut bytes = fs::read(&path).expect("a file");
     bytes[3 * 4096..].fill(0x55);

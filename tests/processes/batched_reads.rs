@@ -8,7 +8,6 @@ use axum::http::Request;
 use bytes::Bytes;
 use etcd::Codec;
 use etcd::messages::{RangeRequest, RangeResponse};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::accounts::{ask, ok, set_tokens};
@@ -241,8 +240,7 @@ fn an_audit_log_without_reads_records_only_the_rejections_of_a_batch() {
 
     // A shutdown also writes the counts of repeated rejections.
     drop(client);
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     let log = fs::read_to_string(node.dir.join("audit.log")).unwrap();
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let (reads, others): (Vec<_>, Vec<_>) = lines.partition(|line| line["route"] == RANGE);

@@ -1,7 +1,5 @@
 //! When the CN of a client certificate is a user: with etcd's flags, and with mmapd's settings.
 
-use rustix::process::Signal;
-
 use crate::client_certificates::check;
 use crate::support::process::{Node, free_port};
 
@@ -52,8 +50,7 @@ fn check_login(arguments: &str, is_user: bool) {
         true,
         "created",
     );
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     assert_eq!(node.log_tail().matches("pass --client-cert-auth").count(), usize::from(!is_user));
 }
 

@@ -262,8 +262,7 @@ fn terminated_nodes_leave_in_order() {
             let (leader, _) = cluster.leader_after(0);
             acknowledge_more(&load, 50);
             let start = Instant::now();
-            cluster.nodes[leader].signal(Signal::TERM);
-            assert_eq!(cluster.nodes[leader].exit_code(), Some(0), "SIGTERM ends well");
+            cluster.nodes[leader].stop();
             println!("terminated: gone after {:?}", start.elapsed());
             acknowledge_more(&load, 50);
             cluster.nodes[leader].start();
@@ -404,8 +403,7 @@ fn the_data_of_another_node_is_left_alone() {
     let (dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
     put(&mut node.client(), "color", "blue");
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     let port = node.port.to_string();
     let mut other = Node::new(2, node.port, dir.path(), &["--port", &port, "--id", "2"]);
     refuses(&mut other, 78, &["node"]);
@@ -553,8 +551,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
         cluster.settle();
     }
     // The repair is durable: nothing is missing at the next start.
-    cluster.nodes[victim].signal(Signal::TERM);
-    assert_eq!(cluster.nodes[victim].exit_code(), Some(0));
+    cluster.nodes[victim].stop();
     cluster.nodes[victim].start();
     let metrics = cluster.nodes[victim].client().get("/metrics").expect("an answer").text();
     assert!(metrics.contains("mmapd_log_repaired_entries_total 0\n"), "{metrics}");

@@ -3,9 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use rustix::process::Signal;
-
-use crate::support::process::{Client, Cluster, Node, wait};
+use crate::support::process::{Client, Cluster, wait};
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
@@ -16,11 +14,6 @@ int madvise(void *start, size_t len, int advice) {
     if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
     return syscall(SYS_madvise, start, len, advice);
 }"#;
-
-fn stop(node: &mut Node) {
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
-}
 
 #[test]
 fn a_leader_keeps_leading_while_it_waits_for_pages() {
@@ -39,7 +32,7 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
     );
     // A backup forces a checkpoint. Replaying the log would put the pages in memory.
     assert_eq!(client.get("/v1/backup").unwrap().status, 200);
-    stop(node);
+    node.stop();
     fs::write(node.dir.join("slow.c"), SLOW_DISK).unwrap();
     let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
     assert!(Command::new("cc").args(arguments).current_dir(&node.dir).status().unwrap().success());
@@ -72,7 +65,7 @@ fn the_database_is_preloaded_only_if_it_fits_in_memory() {
     let mut cluster = Cluster::start(1, "");
     let node = &mut cluster.nodes[0];
     for (memory, fits) in [("1GiB", true), ("160MiB", false)] {
-        stop(node);
+        node.stop();
         let file = fs::File::options().write(true).open(node.dir.join("db.mmapd")).unwrap();
         file.set_len(SIZE).unwrap();
         node.env.push(("MMAPD_LIMITS__MEMORY".into(), memory.into()));

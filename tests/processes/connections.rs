@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use socket2::{Domain, Socket, Type};
 
@@ -200,8 +200,7 @@ fn a_silent_connection_does_not_delay_the_end() {
     let node = &mut cluster.nodes[0];
     let silent = TcpStream::connect(node.addr).expect("it listens");
     let idle = keep_alive(node.addr).expect("an answer");
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     drop((silent, idle));
 }
 

@@ -655,8 +655,7 @@ fn with_keys(root: &Path) -> Node {
         let bytes = fs::read(&path).ok()?;
         bytes.windows(900).any(|window| window == [b'z'; 900]).then_some(())
     });
-    node.signal(rustix::process::Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     node.start();
     node
 }
@@ -764,8 +763,7 @@ fn a_log_in_bad_sectors_can_be_checked() {
     let mut node = node_in(&root.path().join("node"));
     node.start();
     put_some(&mut node.client());
-    node.signal(rustix::process::Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     let path = |name: &str| root.path().join(name).to_str().unwrap().to_owned();
     let (log, image, at) = (path("node/log"), path("image"), path("mounted"));
     fs::create_dir(&at).unwrap();

@@ -5,8 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
-
 use crate::lost_databases::damage;
 use crate::support::process::{Cluster, Node, free_port, wait};
 
@@ -25,11 +23,6 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         found.insert(path.clone(), fs::read(&path).unwrap_or_default());
     }
     found
-}
-
-fn stop(node: &mut Node) {
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
 }
 
 #[test]
@@ -64,7 +57,7 @@ fn a_database_that_is_overwritten_beside_its_own_log_is_rebuilt() {
     let mut cluster = Cluster::start(3, "");
     cluster.nodes[0].client().put("color", "blue").expect("a response");
     let node = &mut cluster.nodes[2];
-    stop(node);
+    node.stop();
     fs::write(node.dir.join("db.mmapd"), vec![0xee; 1 << 20]).expect("a file");
     node.start();
     assert_eq!(node.client().read("color").expect("a response").text(), "blue");
@@ -96,7 +89,7 @@ fn a_corrupt_marker_is_reported_and_rebuilt() {
             let scrub = node.client().ask("POST", "/v1/admin/scrub", &[], b"").expect("a response");
             assert!(scrub.text().contains(&name), "{}", scrub.text());
         }
-        stop(node);
+        node.stop();
         let (code, report) = mmapd(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
         assert_eq!(
             (code == Some(0), report.contains(&name)),
@@ -112,7 +105,7 @@ fn a_corrupt_marker_is_reported_and_rebuilt() {
 fn check_reports_every_kind_of_corrupt_marker() {
     let mut cluster = Cluster::start(1, "");
     let node = &mut cluster.nodes[0];
-    stop(node);
+    node.stop();
     let names = replica::node::Marker::ALL.map(|it| format!("db.mmapd.{}", it.extension()));
     names.iter().for_each(|name| fs::write(node.dir.join(name), "?").expect("a file"));
     let (code, report) = mmapd(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);

@@ -5,8 +5,6 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::process::Signal;
-
 use crate::support::process::{Cluster, wait, wait_at_most};
 use crate::support::timing::quick_elections;
 
@@ -52,8 +50,7 @@ fn a_cluster_whose_databases_are_all_damaged_makes_whole_ones() {
     });
     cluster.settle();
     for node in &mut cluster.nodes {
-        node.signal(Signal::TERM);
-        assert_eq!(node.exit_code(), Some(0));
+        node.stop();
     }
     let lost = ["key-00300", "key-01500", "key-02700"];
     for (node, key) in cluster.nodes.iter().zip(lost) {

@@ -581,8 +581,9 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
     let last = cluster.settle();
     let term = cluster.nodes[2].number("term").expect("it runs");
 
-    // The majority forgets, and goes on.
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    // The majority forgets, and goes on. Node 3 stops last, so that no handover begins a new term.
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    cluster.nodes[2].stop();
     for (node, old) in cluster.nodes.iter().zip(&old) {
         set_back(node, old);
     }
@@ -605,7 +606,12 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
             let found = replaced(&cluster.nodes[at])?;
             found.as_array().is_some_and(|all| !all.is_empty()).then_some(found)
         });
-        assert_eq!((&found[0]["node"], &found[0]["last_index"]), (&json!(3), &json!(last)));
+        let index = |name| found[0][name].as_u64().expect("an index");
+        assert_eq!(found[0]["node"], 3);
+        // An election may have added an entry since the cluster settled.
+        assert!(index("last_index") >= last, "{found} lacks entry {last}");
+        let range = format!("entries {} to {} were", index("first_index"), index("last_index"));
+        assert!(cluster.nodes[2].log_tail().contains(&range), "node 3 does not name {found}");
         assert_eq!(alarms(&cluster.nodes[at]), ["entries-replaced"]);
         wait("the log line", || {
             cluster.nodes[at].log_tail().find("committed entries that it holds were replaced")

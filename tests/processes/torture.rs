@@ -22,7 +22,6 @@ use crate::skip::require;
 use crate::support::timing::{default_timeouts, no_pauses};
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
-use rustix::process::Signal;
 use support::process::{Client, Cluster, Node, wait, wait_for_more};
 
 /// Files so small that segments are rolled and checkpoints made all the time, and whoever was
@@ -306,8 +305,7 @@ fn a_rolling_restart_fails_no_request_of_the_others() {
             let _stop = Relieve(&patient);
             patient.answers(200);
             let start = Instant::now();
-            cluster.nodes[leaves].signal(Signal::TERM);
-            assert_eq!(cluster.nodes[leaves].exit_code(), Some(0), "SIGTERM ends well");
+            cluster.nodes[leaves].stop();
             println!("rolling: node {} gone after {:?}", leaves + 1, start.elapsed());
             patient.answers(100);
             cluster.nodes[leaves].start();

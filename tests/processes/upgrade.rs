@@ -133,8 +133,7 @@ fn what_the_released_version_stored_is_all_there() {
                 (0.6..0.7).contains(&(counted / live)).then_some(())
             });
             wait("the newest rules", || (rules(&node)? == NEWEST).then_some(()));
-            node.signal(Signal::TERM);
-            assert_eq!(node.exit_code(), Some(0));
+            node.stop();
         }
         node.start();
         assert_eq!(node.client().put("new", "of today").expect("an answer").status, 201);
@@ -372,8 +371,7 @@ fn rolling_upgrade(release: Release) {
         return restart(node, release.binary());
     }
     // From now on the released program refuses the files, and leaves them as they are.
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
     node.program = release.binary();
     node.spawn();
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());

@@ -452,8 +452,7 @@ fn harm(cluster: &mut Cluster, round: u64) {
     let other = usize::try_from(round / 2 % 3).expect("few");
     let at = if round.is_multiple_of(2) { leader } else { other };
     if round % 4 == 3 {
-        cluster.nodes[at].signal(Signal::TERM);
-        assert_eq!(cluster.nodes[at].exit_code(), Some(0));
+        cluster.nodes[at].stop();
     } else {
         cluster.nodes[at].kill();
     }

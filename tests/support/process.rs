@@ -305,6 +305,13 @@ impl Node {
         }
     }
 
+    /// Sends SIGTERM, and waits for a clean exit. Unlike after [`Node::kill`], the files then record
+    /// that every applied entry is committed.
+    pub(crate) fn stop(&mut self) {
+        self.signal(Signal::TERM);
+        assert_eq!(self.exit_code(), Some(0), "node {} shuts down cleanly", self.id);
+    }
+
     /// Sends a signal, as [`send_signal`] does.
     pub(crate) fn signal(&self, signal: Signal) {
         if signal == Signal::STOP || signal == Signal::CONT {

@@ -36,8 +36,7 @@ fn a_standby_keeps_its_place_across_requests_and_restarts() {
     kill_process(Pid::from_child(&stopped), Signal::TERM).expect("it runs");
     assert_eq!(stopped.wait().expect("it exits").code(), FAILURE);
 
-    cluster.nodes[0].signal(Signal::TERM);
-    assert_eq!(cluster.nodes[0].exit_code(), Some(0));
+    cluster.nodes[0].stop();
     cluster.nodes[0].start();
     assert_eq!(queue(), places[..1]);
     ctl.says(&["lock", "release", "job", &token]);

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use rustix::process::Signal;
 use serde_json::Value as Json;
 
 use super::site::Site;
@@ -12,11 +11,6 @@ use crate::support::timing::default_timeouts;
 
 /// Files whose contents the node never uses.
 const UNUSED: [&str; 3] = ["db.mmapd.lock", "db.mmapd.reserve", "log/LOCK"];
-
-fn stop(site: &mut Site, machine: usize) {
-    site.nodes[machine].signal(Signal::TERM);
-    assert_eq!(site.nodes[machine].exit_code(), Some(0));
-}
 
 /// Flips one bit, and returns the intact contents.
 fn corrupt(site: &Site, file: &str) -> Vec<u8> {
@@ -59,7 +53,7 @@ fn every_file_of_a_node_is_documented_checked_and_repaired_or_named() {
     site.wait_for_voters(&[1, 2, 3]);
     site.ca_key(2);
     site.ok("mmapctl login; mmapctl put color blue; mmapctl --endpoint $M2 get color");
-    stop(&mut site, 2);
+    site.nodes[2].stop();
     assert!(site.ok("cd 2; mmapd check").contains("Clean"));
     let files = site.ok("cd 2/data; find * -type f ! -name 'spare.*' | sort -r");
     assert!(files.contains("tls/roster.json") && files.contains("db.mmapd.joined"), "{files}");
@@ -84,7 +78,7 @@ fn every_file_of_a_node_is_documented_checked_and_repaired_or_named() {
                 site.restart(2);
                 assert_eq!(site.ok("mmapctl --endpoint $M2 get color"), "blue", "{file}");
                 site.ca_key(2);
-                stop(&mut site, 2);
+                site.nodes[2].stop();
                 assert!(!file.starts_with("tls") || !complaints(&site, 2).contains(file), "{file}");
                 continue;
             }
@@ -99,7 +93,7 @@ fn every_file_of_a_node_is_documented_checked_and_repaired_or_named() {
 #[test]
 fn a_roster_of_0_3_0_is_accepted_and_repaired_from_the_database() {
     let mut site = Site::new().bootstrap(1, "");
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     let intact = site.read("0/data/tls/roster.json");
     site.ok(r#"sed -i 's/,"checksum":"[0-9a-f]*"//' 0/data/tls/roster.json"#);
     assert!(site.ok("cd 0; mmapd check").contains("Clean"));
@@ -113,7 +107,7 @@ fn a_roster_of_0_3_0_is_accepted_and_repaired_from_the_database() {
 fn a_single_node_recovers_from_the_loss_of_its_key() {
     let mut site = Site::new().bootstrap(1, "");
     site.ok("mmapctl put color blue");
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     site.ok("rm 0/data/tls/node.key");
     site.fails("mmapd --config 0/data/mmapd.toml", "docs/recovery.md");
     site.ok("rm 0/data/mmapd.toml 0/stderr.log");
@@ -129,7 +123,7 @@ fn outputs_are_private_and_may_be_links_or_pipes() {
     site = site.bootstrap(1, "--config ../backup.toml");
     site.ok("umask 0; mmapctl put color blue; mmapctl save backup; mmapctl debug --interval 1ms --out debug.tgz");
     wait("a full backup", || site.run("ls archive/*/full/*.json").ok());
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     let export = "mmapd export --config 0/data/mmapd.toml --output";
     site.ok(&format!(
         "umask 0; touch old; ln -s new link; {export} old; {export} link; test -L link"
@@ -158,7 +152,7 @@ fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
     assert_eq!(quota(&site, "--config 1/data/mmapd.toml"), "3GiB");
 
     // The file is included, not copied, so that later edits apply.
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     site.ok("sed -i s/3GiB/4GiB/ extra.toml");
     site.start(0, "init");
     assert_eq!(site.ok("mmapctl settings list | grep -c 'storage.quota  *file  *4GiB'"), "1");
@@ -176,7 +170,7 @@ fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
     assert!(piped.contains("cannot be read again"), "{piped}");
     assert_eq!(quota(&site, "--config 1/data/mmapd.toml"), "5GiB");
 
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     site.start(0, "init --config ../other.toml");
     assert!(!site.output(0).contains("was edited"), "the checksum covers the includes");
 }
@@ -185,7 +179,7 @@ fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
 fn readable_secret_files_are_named() {
     let mut site = Site::new().bootstrap(1, "");
     assert!(!site.ok("mmapctl put a 1 2>&1").contains("warning"));
-    stop(&mut site, 0);
+    site.nodes[0].stop();
     site.ok("touch identity; chmod 644 identity 0/data/tls/* .config/mmapd/contexts.json");
     site.restart(0);
     let warned = |output: &str| -> Vec<String> {

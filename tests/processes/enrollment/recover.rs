@@ -1,7 +1,6 @@
 //! `mmapd recover`.
 
 use client::{Client, Health, HealthFinding};
-use rustix::process::Signal;
 
 use super::site::Site;
 use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
@@ -266,8 +265,7 @@ fn a_hand_configured_cluster_is_recovered_on_its_newest_survivor() {
     let mut node = Node::new(newest.id, newest.port, &newest.dir, &args);
     node.start();
     assert_eq!(node.client().read("late").expect("a response").text(), "1");
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0));
+    node.stop();
 
     // The old list of members does not keep the node from its new cluster.
     newest.start();
@@ -288,7 +286,6 @@ fn root_leaves_only_files_of_the_directory_owner() {
     site.ok(&format!("{RECOVER} --dir empty/data --advertise $M1 --from archive"));
     site.start(0, "recover --majority-is-lost");
     archive(&site, "new");
-    site.nodes[0].signal(Signal::TERM);
-    assert_eq!(site.nodes[0].exit_code(), Some(0));
+    site.nodes[0].stop();
     assert_eq!(site.ok("find 0/data archive empty ! -uid 4242 ! -name '*.part'"), "");
 }
