@@ -156,7 +156,7 @@ pub struct Log {
     pub(super) syncing: Option<u64>,
     /// The commit index for the next batch.
     pub(super) commit: Index,
-    /// The newest commit index in a written batch.
+    /// The newest commit index in a written batch. Recovery ignores that of a seal.
     pub(super) written_commit: Index,
     pub(super) written: LogId,
     pub(super) spares: SpareSegments,
@@ -492,7 +492,9 @@ impl Log {
             active.appender.append(rest)?;
         }
         self.proven = self.proven.max(self.synced);
-        self.written_commit = self.written_commit.max(self.commit);
+        if flags & SEAL == 0 {
+            self.written_commit = self.written_commit.max(self.commit);
+        }
         if flags & (MARK | SEAL) == 0 {
             self.unproven = header.position + (BATCH + frames.len()) as u64;
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::Log;
 use super::frame::{self, FrameHeader};
 use super::reader::{Damaged, EntryTable, FrameLocation};
-use super::segment::{ALIGN, BATCH, MARK, REPAIR, SEAL_SPACE, SECTOR};
+use super::segment::{ALIGN, BATCH, MARK, MARK_SPACE, REPAIR, SEAL_SPACE, SECTOR};
 use crate::disk::map::AppendMap;
 use crate::error::StoreError;
 use raft::types::{HardState, Index, LogId};
@@ -126,7 +126,7 @@ impl Log {
     pub(crate) fn write_mark(&mut self) -> Result<Option<(Arc<AppendMap>, u64, u64)>, StoreError> {
         let Some(active) = &self.active else { return Ok(None) };
         let map = active.appender.map().clone();
-        if map.written() + SECTOR + 3 * SEAL_SPACE > map.len() {
+        if map.written() + MARK_SPACE + SEAL_SPACE > map.len() {
             self.seal()?;
             return Ok(None);
         }

@@ -61,6 +61,8 @@ pub(crate) const ALIGN: u64 = 64;
 pub(crate) const SECTOR: u64 = 512;
 /// Space that always remains for the seal.
 pub(crate) const SEAL_SPACE: u64 = BATCH as u64 + ALIGN;
+/// The most bytes that the two batches of a mark take.
+pub(crate) const MARK_SPACE: u64 = SECTOR + 2 * SEAL_SPACE;
 const MAGIC: [u8; 8] = *b"MMAPDLOG";
 const VERSION: u32 = 1;
 const COVERED: usize = 128;

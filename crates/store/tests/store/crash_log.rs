@@ -6,6 +6,7 @@
 //! early.
 
 mod damage;
+mod shutdown;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -476,6 +477,16 @@ fn plain() -> Vec<Step> {
     ]
 }
 
+/// The shutdown has to begin a segment.
+fn sealed_at_shutdown() -> Vec<Step> {
+    vec![
+        append(1, 1, &[shutdown::NEARLY_FULL]),
+        Step::Mark,
+        Step::Reopen { clean: true },
+        append(2, 2, &[100]),
+    ]
+}
+
 fn installs() -> Vec<Step> {
     vec![
         append(1, 1, &[3000, 3000]),
@@ -545,7 +556,8 @@ fn drawn(seed: u64) -> Vec<Step> {
 #[test]
 fn every_stop_leaves_what_was_acknowledged() {
     let mut judged = 0;
-    let workloads = [plain(), installs()].into_iter().chain((0..6).map(drawn));
+    let workloads =
+        [plain(), installs(), sealed_at_shutdown()].into_iter().chain((0..6).map(drawn));
     for (number, steps) in workloads.enumerate() {
         let limit = if QUICK { 4 } else { 32 };
         let (images, wrong) = sweep(&steps, Driver::Right, limit, |_| ());
