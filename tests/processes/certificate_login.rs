@@ -2,6 +2,7 @@
 
 use crate::client_certificates::check;
 use crate::support::process::{Node, free_port};
+use crate::support::timing::no_pauses;
 
 const CERTIFICATES: &str = r#"
 signed="-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
@@ -16,6 +17,8 @@ new ca; new server $signed; new root $signed
 /// Starts a node with a client port. `arguments` has the placeholders `CLIENT` and `PEER` for the
 /// ports. Enables authentication, and checks whether the certificate `root` is that user.
 fn check_login(arguments: &str, is_user: bool) {
+    // The timeout of `mmapctl` for a TLS handshake is fixed.
+    no_pauses();
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
     check(dir, CERTIFICATES, true, "");
