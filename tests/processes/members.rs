@@ -579,10 +579,13 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
     cluster.start_all();
     write_some(&cluster.nodes[0], "late");
     let last = cluster.settle();
-    let term = cluster.nodes[2].number("term").expect("it runs");
+    let (leader, term) = cluster.leader_after(0);
 
-    // The majority forgets, and goes on. Node 3 stops last, so that no handover begins a new term.
-    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    // The majority forgets, and goes on. The quorum ends before the leader does, so that no new term
+    // begins.
+    for at in if leader == 0 { [1, 0] } else { [0, 1] } {
+        cluster.nodes[at].kill();
+    }
     cluster.nodes[2].stop();
     for (node, old) in cluster.nodes.iter().zip(&old) {
         set_back(node, old);

@@ -210,31 +210,37 @@ fn a_node_that_is_installed_as_the_manual_says_warns_of_no_file() {
     assert!(!node.log_tail().contains("can read this file"), "{}", node.log_tail());
 }
 
-/// The disks of two nodes were set back, and their new entries have the places and the term of lost
-/// ones. The third node has these.
-#[test]
-fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
-    quick_elections();
+/// Rolls back the disks of nodes 1 and 2, whose new entries then have the indexes and the term of
+/// lost ones. Node 3 has those, and is down. `None` if either side needed more than one term.
+fn roll_back_within_a_term() -> Option<Cluster> {
     let mut cluster = Cluster::start(3, "");
     let dir = cluster.nodes[0].dir.parent().expect("a folder").to_owned();
     write(&cluster.nodes[0], &["early"]);
     cluster.settle();
+    let next_term = cluster.nodes[0].number("term").expect("it runs") + 1;
     cluster.nodes.iter_mut().for_each(Node::kill);
     shell(&dir, "mkdir old && cp -a node1 node2 old/");
     cluster.start_all();
     write(&cluster.nodes[0], &["a", "b", "c", "d", "e", "f", "g", "h"]);
     cluster.settle();
-    let term = cluster.nodes[2].number("term");
-    cluster.nodes.iter_mut().for_each(Node::kill);
-    // An election may need several terms.
-    wait("the set back nodes reach the same term", || {
-        cluster.nodes[..2].iter_mut().for_each(Node::kill);
-        shell(&dir, "rm -r node1 node2 && cp -a old/* .");
-        cluster.nodes[..2].iter_mut().for_each(Node::spawn);
-        cluster.nodes[..2].iter_mut().for_each(Node::wait_ready);
-        (cluster.nodes[0].number("term") == term).then_some(())
-    });
+    if cluster.nodes[2].number("term") != Some(next_term) {
+        return None;
+    }
+    // Node 3 goes first, so that it takes part in no further election.
+    cluster.nodes.iter_mut().rev().for_each(Node::kill);
+    shell(&dir, "rm -r node1 node2 && cp -a old/* .");
+    cluster.nodes[..2].iter_mut().for_each(Node::spawn);
+    cluster.nodes[..2].iter_mut().for_each(Node::wait_ready);
     write(&cluster.nodes[0], &["x", "y"]);
+    (cluster.leader_after(0).1 == next_term).then_some(cluster)
+}
+
+#[test]
+fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
+    quick_elections();
+    let mut cluster = (0..20)
+        .find_map(|_| roll_back_within_a_term())
+        .expect("both sides elect a leader in their first term");
     cluster.nodes[2].spawn();
     let ended =
         wait("they notice", || cluster.nodes.iter_mut().position(|node| node.exited().is_some()));
