@@ -124,10 +124,10 @@ impl HardStateFile {
         let (mut newest, mut members): (Option<(u64, SavedState)>, Option<NotedMembers>) =
             (None, None);
         let mut repaired_slots = SLOTS;
-        for slot in 0..SLOTS {
+        for offset in slot_offsets() {
             let mut bytes = [0; SLOT_BYTES];
-            if region.len() >= (slot + 1) * SLOT {
-                region.read_at(slot * SLOT, &mut bytes)?;
+            if region.len() >= offset + SLOT {
+                region.read_at(offset, &mut bytes)?;
             }
             let Some(found) = bytes.first_chunk().and_then(decode) else { continue };
             repaired_slots -= 1;
@@ -187,8 +187,8 @@ impl HardStateFile {
         if let Some(members) = &self.members {
             encode_members(members, &mut bytes);
         }
-        for slot in 0..SLOTS {
-            self.region.write_at(slot * SLOT, &bytes)?;
+        for offset in slot_offsets() {
+            self.region.write_at(offset, &bytes)?;
         }
         Ok(())
     }
@@ -324,10 +324,10 @@ pub(crate) fn read_slots(
         return Ok(Vec::new());
     };
     let mut slots = Vec::new();
-    for slot in 0..SLOTS {
+    for offset in slot_offsets() {
         let mut bytes = [0; COVERED];
-        if region.len() >= (slot + 1) * SLOT {
-            region.read_at(slot * SLOT, &mut bytes)?;
+        if region.len() >= offset + SLOT {
+            region.read_at(offset, &mut bytes)?;
         }
         slots.push(decode(&bytes));
     }

@@ -25,6 +25,7 @@ mod repair;
 mod salvage;
 mod scan;
 pub(crate) mod segment;
+mod shutdown;
 pub(crate) mod spare;
 mod truncate;
 
@@ -156,7 +157,8 @@ pub struct Log {
     pub(super) syncing: Option<u64>,
     /// The commit index for the next batch.
     pub(super) commit: Index,
-    /// The newest commit index in a written batch. Recovery ignores that of a seal.
+    /// The highest commit index in a written batch. Seals do not count, because recovery does not
+    /// read their commit index.
     pub(super) written_commit: Index,
     pub(super) written: LogId,
     pub(super) spares: SpareSegments,
