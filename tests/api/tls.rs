@@ -446,15 +446,12 @@ fn a_cluster_moves_to_https_in_two_rounds_under_writes() {
     let plain = |nodes: &[Node]| {
         Client::new(nodes.iter().map(|node| format!("http://{}", node.addr))).expect("URLs")
     };
-    let stop = |node: &mut Node| {
-        node.stop();
-    };
 
     // First certificates, node by node. Some keep their list of members, with https for themselves.
     under_writes(&runtime, plain(&cluster.nodes), || {
         for place in 0..3 {
             let node = &mut cluster.nodes[place];
-            stop(node);
+            node.stop();
             write(&node.dir, &authority.sign("a node"), Some(&authority.pem()));
             let (own, tls) = (format!("//{}", node.addr), "[tls]\ncert = \"cert.pem\"\n");
             edit(node, &format!("http:{own}"), &format!("https:{own}"));
@@ -479,7 +476,7 @@ fn a_cluster_moves_to_https_in_two_rounds_under_writes() {
     under_writes(&runtime, secure, || {
         for place in 0..3 {
             let node = &mut cluster.nodes[place];
-            stop(node);
+            node.stop();
             edit(node, "http://", "https://");
             edit(node, "also_plain = true\n", "");
             node.spawn();

@@ -581,8 +581,8 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
     let last = cluster.settle();
     let (leader, term) = cluster.leader_after(0);
 
-    // The majority forgets, and goes on. The quorum ends before the leader does, so that no new term
-    // begins.
+    // The majority forgets, and goes on. A follower is killed first, so that no quorum is left to
+    // elect a new leader.
     for at in if leader == 0 { [1, 0] } else { [0, 1] } {
         cluster.nodes[at].kill();
     }
@@ -609,11 +609,8 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
             let found = replaced(&cluster.nodes[at])?;
             found.as_array().is_some_and(|all| !all.is_empty()).then_some(found)
         });
-        let index = |name| found[0][name].as_u64().expect("an index");
-        assert_eq!(found[0]["node"], 3);
-        // An election may have added an entry since the cluster settled.
-        assert!(index("last_index") >= last, "{found} lacks entry {last}");
-        let range = format!("entries {} to {} were", index("first_index"), index("last_index"));
+        assert_eq!((&found[0]["node"], &found[0]["last_index"]), (&json!(3), &json!(last)));
+        let range = format!("entries {} to {last} were", found[0]["first_index"]);
         assert!(cluster.nodes[2].log_tail().contains(&range), "node 3 does not name {found}");
         assert_eq!(alarms(&cluster.nodes[at]), ["entries-replaced"]);
         wait("the log line", || {

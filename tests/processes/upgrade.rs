@@ -269,8 +269,7 @@ fn today() -> PathBuf {
 
 /// Ends a node as for maintenance and starts it with this program.
 fn restart(node: &mut Node, program: PathBuf) {
-    node.signal(Signal::TERM);
-    assert_eq!(node.exit_code(), Some(0), "{}", node.log_tail());
+    node.stop();
     node.program = program;
     node.start();
 }

@@ -64,8 +64,7 @@ fn volume_mounted_after_a_join_stays_unchanged_until_the_node_restarts() {
     wait_for_finding(&pods, "are a quorum, so restart this node");
     pods.put(3, "forwarded");
     pods.waits(3, "hidden by a mount");
-    pods.node(3).signal(Signal::TERM);
-    assert_eq!(pods.node(3).exit_code(), Some(0));
+    pods.node(3).stop();
     assert!(contents(&volume) == before, "the volume has changed");
 
     pods.spawn(&[3]);
