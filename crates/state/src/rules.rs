@@ -21,6 +21,7 @@
 //! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases; a CA rotation replaces the members' keys; tokens with client certificates; cluster settings; the archive's record; backups without the history; lookups in the history cost no steps; requests, events and deferred deletions name their caller; removed node IDs are recorded; allowances for leases and locks; replies to forwarded commands report their steps; the store's compact layout; renewals have no credit |
 //! | 8 | 0.5.0 | cluster events, which entries carry and the catalog stores (`events.rs`); the accounts store the requirement to authenticate, rotated secrets, JWT issuers and bindings |
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
+//! | 10 | 0.7.0 | the roster stores who vouched for each member's key |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -28,10 +29,10 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this binary knows.
-pub const RULES: Rules = Rules(9);
+pub const RULES: Rules = Rules(10);
 
 /// The newest rules of the previous release. A node that holds an upgrade announces at most these.
-pub const PREVIOUS_RULES: Rules = Rules(8);
+pub const PREVIOUS_RULES: Rules = Rules(9);
 
 /// The [`fingerprint`] covers the state outside the trees.
 pub const FULL_FINGERPRINT: Rules = Rules(2);
@@ -106,6 +107,8 @@ pub const ACCOUNT_EVENTS: Rules = Rules(9);
 pub const ADDITIVE_GRANTS: Rules = Rules(9);
 /// A retry finds its outcome even if the caller has become an operator since the first attempt.
 pub const OPERATOR_RETRIES: Rules = Rules(9);
+/// The roster stores endorsements of the members' keys. Older nodes would drop them when they rewrite it.
+pub const ENDORSEMENTS: Rules = Rules(10);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]
