@@ -5,6 +5,7 @@ mod support {
     mod client;
     mod pauses;
     pub(crate) mod process;
+    mod programs;
     mod timing;
 }
 

@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use credentials::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::support::process::{Cluster, Node, Reply, wait};
+use crate::support::programs::isolated;
 
 const SECRET: &str = "a-secret-of-nodes-with-enough-characters";
 
@@ -187,7 +187,7 @@ fn the_file_may_be_moved_away() {
 /// The path of a new pipe, for the settings of a node.
 fn pipe(dir: &Path) -> PathBuf {
     let path = dir.join("pipe");
-    let made = Command::new("mkfifo").arg(&path).status().expect("coreutils");
+    let made = isolated("mkfifo").arg(&path).status().expect("coreutils");
     assert!(made.success());
     path
 }

@@ -1,9 +1,9 @@
 //! Who may do what: tokens, roles and the secret of nodes, from outside.
 
+use crate::support::programs::{code_and_text, mmapd};
 use crate::support::{http, process};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use credentials::auth::{AuthStore, Hash, SharedAuthStore};
 use http::{Connection, Reply, Server};
@@ -633,7 +633,7 @@ fn beyond_this_machine_nobody_listens_unguarded() {
     let check = |auth: &str| {
         let listen = "[node]\nlisten = \"0.0.0.0:3001\"\nadvertise = \"http://10.0.0.1:3001\"\n";
         write("node.toml", &format!("{listen}{auth}"));
-        run(dir.path(), &["--config", "node.toml", "--check-config"])
+        code_and_text(mmapd(&dir).args(["--config", "node.toml", "--check-config"]))
     };
     for (auth, why) in [
         ("", "set auth.tokens and auth.peer_secret"),
@@ -665,7 +665,7 @@ fn tokens_alone_are_for_a_node_alone() {
     write("secret", SECRET);
     let check = |text: &str| {
         write("node.toml", text);
-        run(dir.path(), &["--config", "node.toml", "--check-config"])
+        code_and_text(mmapd(&dir).args(["--config", "node.toml", "--check-config"]))
     };
     let alone = "[auth]\ntokens = \"tokens.toml\"\n";
     assert_eq!(check(alone).0, Some(0));
@@ -720,21 +720,11 @@ fn a_reload_never_opens_what_is_guarded() {
     assert!(metrics.contains("mmapd_config_reloads_total{outcome=\"failed\"} 2"), "{metrics}");
 }
 
-fn run(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_mmapd"))
-        .args(args)
-        .current_dir(dir)
-        .env_remove("PORT")
-        .output()
-        .expect("the binary starts");
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&text).into_owned())
-}
-
 #[test]
 fn the_command_makes_what_the_files_take() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (code, text) = run(dir.path(), &["token", "--name", "ci", "--role", "admin"]);
+    let (code, text) =
+        code_and_text(mmapd(&dir).args(["token", "--name", "ci", "--role", "admin"]));
     assert_eq!(code, Some(0), "{text}");
     let token = text.lines().find(|line| line.starts_with("mmapd_")).expect("a token");
     let entry = text.split_once("SIGHUP:\n").expect("an entry").1;
@@ -744,8 +734,8 @@ fn the_command_makes_what_the_files_take() {
     let caller = directory.identify(Some(&format!("Bearer {token}")), None, 0);
     let caller = caller.expect("it is known");
     assert_eq!(caller.name(), "ci");
-    let (code, secret) = run(dir.path(), &["token", "--peer"]);
+    let (code, secret) = code_and_text(mmapd(&dir).args(["token", "--peer"]));
     assert_eq!(code, Some(0));
     assert_eq!(credentials::auth::read_secrets(&secret).expect("one").len(), 1);
-    assert_ne!(run(dir.path(), &["token", "--peer"]).1, secret);
+    assert_ne!(code_and_text(mmapd(&dir).args(["token", "--peer"])).1, secret);
 }

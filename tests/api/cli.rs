@@ -7,23 +7,17 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 
 use crate::support::client::uninterrupted;
 use crate::support::process::{free_port, probe_port};
+use crate::support::programs::{isolated, mmapd};
 use crate::support::timing::DEADLINE;
 
-/// The daemon with an empty environment, in a directory of its own.
-fn mmapd(dir: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    command.current_dir(dir).env_clear().args(args).stdin(Stdio::null());
-    command
-}
-
 pub(crate) fn output(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Output {
-    let mut command = mmapd(dir, args);
-    command.envs(env.iter().copied()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = mmapd(dir);
+    command.args(args).envs(env.iter().copied()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().unwrap();
     let _watchdog = Watchdog::over(&child);
     child.wait_with_output().unwrap()
@@ -38,7 +32,7 @@ impl Watchdog {
         let (off, patience) = mpsc::channel();
         std::thread::spawn(move || {
             if patience.recv_timeout(DEADLINE) == Err(RecvTimeoutError::Timeout) {
-                let _ = Command::new("kill").args(["-s", "KILL", &pid]).status();
+                let _ = isolated("kill").args(["-s", "KILL", &pid]).status();
             }
         });
         Self(off)
@@ -182,7 +176,8 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) fn start(dir: &Path, env: &[(&str, &str)]) -> Self {
         let port = free_port();
-        let mut child = mmapd(dir, &["--port", &port.to_string()])
+        let mut child = mmapd(dir)
+            .args(["--port", &port.to_string()])
             .envs(env.iter().copied())
             .stderr(Stdio::piped())
             .spawn()
@@ -209,7 +204,7 @@ impl Running {
 
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
+        assert!(isolated("kill").args(["-s", name, &pid]).status().unwrap().success());
     }
 
     /// Waits for the end; the exit code, and what was logged since the start.
@@ -415,7 +410,7 @@ fn a_closed_pipe_ends_a_dump_quietly_and_missing_files_are_unreadable() {
     let dir = tempfile::tempdir().unwrap();
     store_of(dir.path(), 2000);
     let mut child =
-        mmapd(dir.path(), &["dump"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        mmapd(&dir).arg("dump").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let _watchdog = Watchdog::over(&child);
     drop(child.stdout.take());
     let out = child.wait_with_output().unwrap();

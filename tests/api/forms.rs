@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -13,6 +12,7 @@ use settings::Config;
 
 use crate::cli::{Running, expect, output};
 use crate::support::http::{Connection, Server};
+use crate::support::programs::{MMAPCTL, code_and_text, isolated};
 use crate::tls::Authority;
 
 const MARK: &str = "\u{feff}";
@@ -432,17 +432,10 @@ fn a_table_of_tokens_may_have_blanks_capitals_and_a_date_in_quotes() {
     assert_eq!((ask("PUT", "/v1/keys/a"), ask("POST", "/v1/leases")), (201, 403));
 }
 
-fn mmapctl(endpoint: &str, args: &[&str], input: &Path) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_mmapctl"))
-        .env_clear()
-        .env("MMAPD_TOKEN", "a-token\r")
-        .args(["--endpoint", endpoint])
-        .args(args)
-        .stdin(Stdio::from(fs::File::open(input).unwrap()))
-        .output()
-        .unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&text).into_owned())
+fn ctl_with_input(endpoint: &str, args: &[&str], input: &Path) -> (Option<i32>, String) {
+    let mut command = isolated(MMAPCTL);
+    command.env("MMAPD_TOKEN", "a-token\r").args(["--endpoint", endpoint]).args(args);
+    code_and_text(command.stdin(fs::File::open(input).unwrap()))
 }
 
 #[test]
@@ -454,23 +447,23 @@ fn commands_are_read_in_all_forms_and_endpoints_as_people_write_them() {
     let commands = "# Z\u{fc}rich\nput a 'gr\u{fc}n'\nget a\n";
     for text in forms(commands) {
         fs::write(&input, text).unwrap();
-        let (code, said) = mmapctl(&format!(":{port}"), &["txn"], &input);
+        let (code, said) = ctl_with_input(&format!(":{port}"), &["txn"], &input);
         assert!(code == Some(0) && said.contains("get: a gr\u{fc}n"), "{said}");
     }
     for bytes in [utf16(commands), windows_1252(commands)] {
         fs::write(&input, bytes).unwrap();
-        let (code, said) = mmapctl(&format!("localhost:{port}"), &["txn"], &input);
+        let (code, said) = ctl_with_input(&format!("localhost:{port}"), &["txn"], &input);
         assert!(code == Some(2) && said.contains("UTF-8; nothing was done"), "{said}");
     }
     for endpoint in [format!("HTTP://127.0.0.1:{port}/"), format!(" 127.0.0.1:{port}\r")] {
-        assert_eq!(mmapctl(&endpoint, &["get", "a"], &input), (Some(0), "gr\u{fc}n".into()));
-        let (code, _) = mmapctl(&endpoint, &["get", "none"], &input);
+        assert_eq!(ctl_with_input(&endpoint, &["get", "a"], &input), (Some(0), "gr\u{fc}n".into()));
+        let (code, _) = ctl_with_input(&endpoint, &["get", "none"], &input);
         assert_eq!(code, Some(3));
     }
     // No node has this path, so nobody said that the key is missing.
     for path in ["kv", "v1"] {
         let endpoint = format!("http://127.0.0.1:{port}/{path}");
-        let (code, said) = mmapctl(&endpoint, &["get", "a"], &input);
+        let (code, said) = ctl_with_input(&endpoint, &["get", "a"], &input);
         assert!(code == Some(1) && said.contains("correct the path"), "{said}");
     }
 }

@@ -6,7 +6,7 @@ use crate::support::timing::DEADLINE;
 
 use std::io::copy;
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use settings::Config;
 use support::http::Server;
 use support::process::wait;
+use support::programs::mmapctl;
 
 /// Much longer than any test. So nothing is free because its time is over.
 const HOUR: Duration = Duration::from_hours(1);
@@ -168,9 +169,7 @@ fn mmapctl_leaves_the_queue_when_it_is_interrupted() {
         (&["lock", "acquire", "jobs", "--ttl", "1h", "--wait", "1m"][..], 130),
         (&["lock", "run", "jobs", "--ttl", "1h", "--wait", "1m", "--", "true"], 1),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-        command.args(args).env("MMAPD_ENDPOINTS", &url).stdin(Stdio::null());
-        let mut waits: Child = command.spawn().expect("it runs");
+        let mut waits: Child = mmapctl(&url).args(args).spawn().expect("it runs");
         wait("it waits", || (run(queue(&direct)) == 1).then_some(()));
         kill_process(Pid::from_child(&waits), Signal::INT).expect("our child");
         assert_eq!(waits.wait().expect("our child").code(), Some(code), "{args:?}");

@@ -22,6 +22,7 @@ mod etcd_streams;
 mod forms;
 mod guards;
 mod http2;
+mod isolation;
 mod jwt;
 mod lists;
 mod logins;

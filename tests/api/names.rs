@@ -6,7 +6,7 @@ use crate::support;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bytes::Bytes;
 use client::{Client, Cmp, Compare, Error, LockOptions, Op, OpResult};
@@ -15,6 +15,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use settings::Config;
 use support::http::Server;
+use support::programs::mmapctl;
 
 /// What URLs, proxies and shells treat specially, and some bytes that are no text.
 const PARTS: [&[u8]; 26] = [
@@ -111,7 +112,7 @@ fn the_client_takes_the_lock_that_it_is_given() {
 
 /// Runs a program to its end, and returns what it prints.
 fn output(mut command: Command) -> Vec<u8> {
-    let done = command.stdin(Stdio::null()).output().expect("it runs");
+    let done = command.output().expect("it runs");
     let why = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{command:?}: {why}");
     done.stdout
@@ -121,8 +122,8 @@ fn output(mut command: Command) -> Vec<u8> {
 fn mmapctl_uses_the_key_that_it_is_given() {
     let (_server, url, client) = alone();
     let ctl = |args: &[&[u8]]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-        command.env("MMAPD_ENDPOINTS", &url).args(args.iter().map(|arg| OsStr::from_bytes(arg)));
+        let mut command = mmapctl(&url);
+        command.args(args.iter().map(|arg| OsStr::from_bytes(arg)));
         output(command)
     };
     let names = names(24);
@@ -138,7 +139,7 @@ fn mmapctl_uses_the_key_that_it_is_given() {
     }
     assert_eq!(run(stored(&client)), BTreeMap::new());
     // The lock's name reaches the command, and from there the fence.
-    let script = format!("{} put k v --fence \"$MMAPD_FENCE\"", env!("CARGO_BIN_EXE_mmapctl"));
+    let script = "mmapctl put k v --fence \"$MMAPD_FENCE\"";
     for name in [&b"../\xff:"[..], b".."] {
         ctl(&[b"lock", b"run", name, b"--", b"sh", b"-c", script.as_bytes()]);
         ctl(&[b"txn", &[b"put '", name, b"' x"].concat()]);

@@ -1,10 +1,10 @@
 //! `--check-config` rejects what the start rejects, and changes nothing.
 
 use std::fs;
-use std::process::Command;
 
 use crate::cli::{Running, expect, output};
 use crate::support::process::wait;
+use crate::support::programs::shell;
 
 #[test]
 fn the_check_and_the_start_reject_the_same_settings() {
@@ -40,13 +40,7 @@ fn the_check_finds_conflicting_ports_and_too_few_open_files() {
     let dir = tempfile::tempdir().unwrap();
     let twice = [("MMAPD_NODE__ALSO_LISTEN", "127.0.0.1:3001")];
     expect(&output(dir.path(), &["--check-config"], &twice), 78, &[], &["also listens"]);
-    let mut limited = Command::new("sh");
-    limited.args([
-        "-c",
-        "ulimit -n 100 && exec \"$0\" --check-config",
-        env!("CARGO_BIN_EXE_mmapd"),
-    ]);
-    let checked = limited.current_dir(&dir).env_clear().output().unwrap();
+    let checked = shell(&dir, "ulimit -n 100 && exec mmapd --check-config").output().unwrap();
     expect(&checked, 78, &[], &["100 open files"]);
 }
 

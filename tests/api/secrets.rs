@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::Signal;
 
 use super::auth::sha256;
 use super::tls::{Authority, alone, runtime, secure, write};
 use crate::support::process::{Cluster, wait};
+use crate::support::programs::{code_and_text, mmapd};
 
 /// Settings that name a file with a secret, or one that is easily taken for it.
 const READ: [&str; 5] = ["auth.tokens", "auth.peer_secret", "tls.cert", "tls.key", "tls.ca"];
@@ -48,10 +48,7 @@ fn secrets(key: &str) -> Vec<(String, bool)> {
 fn output(dir: &Path, env: Option<(&str, &str)>) -> String {
     let mut all = String::new();
     for flag in ["--check-config", "--print-config"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-        command.args(["--config", "node.toml", flag]).current_dir(dir).env_clear().envs(env);
-        let output = command.output().expect("the binary starts");
-        all += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
+        all += &code_and_text(mmapd(dir).args(["--config", "node.toml", flag]).envs(env)).1;
     }
     assert!(!all.is_empty());
     all
@@ -114,9 +111,7 @@ fn secrets_in_wrong_places_are_not_shown() {
         }
         if is_clear {
             for flag in ["--config", "--db"] {
-                let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-                let output = command.args([flag, &secret]).current_dir(dir).env_clear().output();
-                let output = output.expect("the binary starts");
+                let output = mmapd(dir).args([flag, &secret]).output().expect("the binary starts");
                 let text = String::from_utf8_lossy(&output.stderr);
                 assert_eq!(
                     (output.status.code(), shown(&text, &secret)),

@@ -2,6 +2,7 @@
 
 use crate::support::client::uninterrupted;
 use crate::support::process;
+use crate::support::programs::mmapd;
 use crate::support::timing::{DEADLINE, default_timeouts, no_pauses};
 use std::fs;
 use std::io::{Read, Write};
@@ -512,10 +513,8 @@ fn files_that_do_not_fit_are_refused_at_the_start() {
     let (cert, key) = authority.sign("node 1");
     let check = |tls: &str| {
         fs::write(dir.path().join("node.toml"), tls).expect("a file");
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_mmapd"))
+        let output = mmapd(&dir)
             .args(["--config", "node.toml", "--check-config"])
-            .current_dir(dir.path())
-            .env_remove("PORT")
             .output()
             .expect("the binary starts");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())

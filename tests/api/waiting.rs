@@ -24,9 +24,7 @@ fn start(limits: &str) -> Cluster {
 }
 
 fn put(node: &Node, key: &str, len: usize) -> u64 {
-    let reply = node.client().put(key, "v".repeat(len)).expect("a response");
-    assert!(reply.status < 300, "{}", reply.text());
-    reply.revision().expect("a revision")
+    node.client().write(key, "v".repeat(len))
 }
 
 fn send<'a>(client: &'a Http2, method: &str, path: &str, body: &str) -> Exchange<'a> {

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use credentials::auth::Hash;
 use etcd::messages::RangeResponse;
@@ -14,6 +14,7 @@ use testing::jwt::SIGNERS;
 use crate::support::etcd::Http2;
 use crate::support::jwt;
 use crate::support::process::{Client, Cluster, Node, Reply, wait, wait_for_newest_rules};
+use crate::support::programs::{isolated, mmapctl};
 use crate::support::proxy::{Held, Proxy};
 
 /// Sends a request without waiting for the response. `line` is the method and the target.
@@ -246,12 +247,8 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
     let run = |token: &str, line: &str, code: i32| {
         let (wants_warning, line) = (line.ends_with(" 2>"), line.trim_end_matches(" 2>"));
         let (line, input) = line.split_once(" < ").unwrap_or((line, ""));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
+        let mut command = mmapctl(format!("http://{},http://localhost:{}", node.addr, node.port));
         command.args(line.split(' ')).current_dir(&node.dir).env("MMAPD_TOKEN", token);
-        command.env(
-            "MMAPD_ENDPOINTS",
-            format!("http://{0},http://localhost:{1}", node.addr, node.port),
-        );
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -329,7 +326,7 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
     });
     assert!(lines.contains(r#"token \"admin\", with role \"root\""#), "{lines}");
     assert!(lines.contains(r#""caller":"deploy","sub":"job""#), "{lines}");
-    let mut grep = Command::new("grep");
+    let mut grep = isolated("grep");
     grep.args(["-e", &rotated, "-e", &job, "-e", &misdirected]);
     grep.args(["-rlF", "-e", "horse", "-e", &admin, "-e", &alice, "-e", &nightly]).arg(&node.dir);
     assert_eq!(grep.status().unwrap().code(), Some(1));

@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use crate::support::process::{Cluster, Node, free_port, stays, wait};
+use crate::support::programs::{code_and_text, copy_dir, mmapd};
 use api::moment;
 use replica::node::wall_ms;
 
@@ -121,10 +121,8 @@ impl Fixture {
 
 #[track_caller]
 pub(crate) fn run(dir: &Path, args: &[&str], code: i32) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    let output = command.current_dir(dir).env_clear().args(args).output().expect("it runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
+    let (actual, text) = code_and_text(mmapd(dir).args(args));
+    assert_eq!(actual, Some(code), "{args:?}: {text}");
     text
 }
 
@@ -308,7 +306,7 @@ fn a_cluster_with_rolled_back_disks_leaves_its_archive_alone() {
     let mut it = Fixture::start(1, "");
     let (home, image) = (it.node().dir.clone(), it.dir.path().join("image"));
     it.cluster.nodes[0].kill();
-    assert!(Command::new("cp").arg("-a").args([&home, &image]).status().expect("cp").success());
+    copy_dir(&home, &image);
     it.cluster.start_all();
     it.archived(it.put("k", "only in the archive"));
     it.cluster.nodes[0].kill();

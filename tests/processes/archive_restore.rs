@@ -16,6 +16,7 @@ use serde_json::{Value as Json, json};
 use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, now};
 use crate::clocks::{follow_file, library, set_clock};
 use crate::support::process::{free_port, wait};
+use crate::support::programs::{MMAPCTL, copy_dir, isolated, mmapd};
 use api::moment;
 use replica::node::wall_ms;
 
@@ -122,16 +123,11 @@ fn name(path: &Path) -> String {
     path.file_name().expect("a name").display().to_string()
 }
 
-fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-aT").args([from, to]).status();
-    assert!(status.expect("cp").success());
-}
-
 /// `mmapctl` with test keys for `endpoint`, and a directory of its own for temporary files.
-fn mmapctl(it: &Fixture, endpoint: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
+fn ctl_with_s3(it: &Fixture, endpoint: &str, args: &[&str]) -> Command {
+    let mut command = isolated(MMAPCTL);
     fs::create_dir_all(it.dir.path().join("tmp")).expect("a directory");
-    command.current_dir(it.dir.path()).env_clear().env("TMPDIR", it.dir.path().join("tmp"));
+    command.current_dir(it.dir.path()).env("TMPDIR", it.dir.path().join("tmp"));
     command.envs([("AWS_ACCESS_KEY_ID", "test-id"), ("AWS_SECRET_ACCESS_KEY", "test-secret")]);
     command.env("AWS_ENDPOINT_URL", endpoint).args(args);
     command
@@ -140,7 +136,8 @@ fn mmapctl(it: &Fixture, endpoint: &str, args: &[&str]) -> Command {
 /// Runs `backups verify`. Returns its result and its messages.
 #[track_caller]
 fn verify(it: &Fixture, endpoint: &str, args: &[&str], code: i32) -> (Json, String) {
-    let mut command = mmapctl(it, endpoint, &[&["backups", "verify", "-o=json"], args].concat());
+    let mut command =
+        ctl_with_s3(it, endpoint, &[&["backups", "verify", "-o=json"], args].concat());
     let output = command.output().expect("it runs");
     let messages = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{args:?}: {messages}");
@@ -241,8 +238,8 @@ fn a_restore_reads_ahead_rides_out_outages_and_ignores_what_it_does_not_need() {
 #[test]
 fn a_destination_that_never_responds_fails_the_restore() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    command.current_dir(&dir).env_clear().env("AWS_ENDPOINT_URL", closed_port());
+    let mut command = mmapd(&dir);
+    command.env("AWS_ENDPOINT_URL", closed_port());
     command.envs([("AWS_ACCESS_KEY_ID", "test-id"), ("AWS_SECRET_ACCESS_KEY", "test-secret")]);
     let output = command.args(["restore", "--from", S3_URL]).output().expect("it runs");
     let messages = String::from_utf8_lossy(&output.stderr);
@@ -275,7 +272,7 @@ fn a_wrong_clock_is_outvoted_or_named() {
     // The replicated clock pauses after an election, so the slow write may be left undecided.
     let from = format!("--from={}", it.url);
     let mut command =
-        mmapctl(&it, &closed_port(), &["backups", "verify", &from, "--at", &after_order]);
+        ctl_with_s3(&it, &closed_port(), &["backups", "verify", &from, "--at", &after_order]);
     let output = command.output().expect("it runs");
     let (stream, expected) = if output.status.success() {
         (&output.stdout, format!("verified: revision {order} "))
@@ -314,8 +311,8 @@ fn a_restore_past_a_fork_fails_with_or_without_a_note() {
     let archive = PathBuf::from(&it.url);
     let [disks, objects, original] =
         ["disks", "objects", "original"].map(|name| it.dir.path().join(name));
-    copy(&home, &disks);
-    copy(&archive, &objects);
+    copy_dir(&home, &disks);
+    copy_dir(&archive, &objects);
     it.cluster.start_all();
     let forked = it.archived(it.put("k", "original"));
     it.cluster.nodes[0].kill();
@@ -340,7 +337,7 @@ fn a_restore_past_a_fork_fails_with_or_without_a_note() {
         .and_then(|()| fs::write(&note, content))
         .expect("a file");
     is_refused(&it);
-    let listed = mmapctl(&it, &closed_port(), &["backups", "--from", &it.url]).output();
+    let listed = ctl_with_s3(&it, &closed_port(), &["backups", "--from", &it.url]).output();
     has(
         &String::from_utf8_lossy(&listed.expect("it runs").stdout),
         &format!("after revision {last_shared}:"),
@@ -353,7 +350,7 @@ fn a_restore_past_a_fork_fails_with_or_without_a_note() {
     it.put("k", "copy");
     it.archived(it.put("k", "which is longer"));
     it.cluster.nodes[0].kill();
-    copy(&original, &archive);
+    copy_dir(&original, &archive);
     is_refused(&it);
 
     fs::remove_dir_all(own.join("full")).expect("a directory");
@@ -376,7 +373,7 @@ fn verify_restores_what_the_cluster_reports_and_leaves_nothing_behind() {
     has(&earlier, " ago), 1 key,");
     has(&verify(&it, &unused, &[&cluster], 2).1, "--identity");
 
-    let saved = mmapctl(&it, &unused, &["backup", "now", &cluster]).output().expect("it runs");
+    let saved = ctl_with_s3(&it, &unused, &["backup", "now", &cluster]).output().expect("it runs");
     has(&String::from_utf8_lossy(&saved.stderr), "use `mmapctl backups now`");
     assert!(saved.status.success() && it.dir.path().join("now").exists());
 
@@ -398,7 +395,8 @@ fn verify_restores_what_the_cluster_reports_and_leaves_nothing_behind() {
     };
     let s3 = S3::start(&it, Box::new(down));
     let args = ["backups", "verify", "--from", S3_URL, "--identity=key"];
-    let mut job = mmapctl(&it, &s3.endpoint, &args).stderr(Stdio::null()).spawn().expect("it runs");
+    let mut job =
+        ctl_with_s3(&it, &s3.endpoint, &args).stderr(Stdio::null()).spawn().expect("it runs");
     wait("the replay", || (s3.reads("/log/") > 0).then_some(()));
     assert!(!files(&it.dir.path().join("tmp")).is_empty());
     kill_process(Pid::from_child(&job), Signal::TERM).expect("a signal");

@@ -6,21 +6,17 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has};
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::programs::{code_and_text, copy_dir, mmapd};
 use crate::support::timing::quick_elections;
 
 /// A second public key, whose private key nobody has.
 const LOST_KEY: &str = "age1ng2g4td9jrcp5vvvzstdvseyzn2fz9hrdxes44wkphzjajd0fvsqc03vq6";
-
-fn has_alarm(node: &Node) -> Option<()> {
-    node.status()?["alarms"].as_array()?.contains(&json!("backup")).then_some(())
-}
 
 fn fails_with(it: &Fixture, reason: &str) -> Json {
     it.until(reason, |status| status["error"].as_str().is_some_and(|why| why.contains(reason)))
@@ -51,10 +47,6 @@ fn log_of(node: &Node) -> String {
     fs::read_to_string(node.dir.join("stderr.log")).expect("a log")
 }
 
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("cp").success());
-}
-
 fn is_all_encrypted(it: &Fixture) -> bool {
     let objects = [it.objects("parts"), it.objects("log")].concat();
     let is_object = |path: &&std::path::PathBuf| !path.to_string_lossy().contains("incomplete");
@@ -68,7 +60,7 @@ fn a_missing_directory_raises_the_alarm_and_only_an_operator_creates_it_again() 
     let elsewhere = it.dir.path().join("elsewhere");
     fs::rename(&it.url, &elsewhere).expect("a move");
     assert_eq!(ranges(&fails_with(&it, "missing or empty")), []);
-    wait("the alarm", || has_alarm(it.node()));
+    wait("the alarm", || it.node().has_alarm("backup")?.then_some(()));
     has(&it.ctl(&["backups"], 1), "restorable  nothing\n");
 
     // The log is retained, so the archive continues without a gap when it returns.
@@ -146,7 +138,7 @@ fn nodes_with_other_files_or_mounts_neither_move_nor_expose_the_archive() {
     it.cluster.nodes[1].kill();
     fs::remove_file(&mount).expect("a link");
     it.archived(it.node().number("applied_index").expect("a status"));
-    copy(it.url.as_ref(), &mount);
+    copy_dir(it.url.as_ref(), &mount);
     it.cluster.start_all();
     it.put("k", "newer");
     fails_with(&it, "node 2: the newest log is not in");
@@ -155,7 +147,7 @@ fn nodes_with_other_files_or_mounts_neither_move_nor_expose_the_archive() {
     it.cluster.nodes[1].kill();
     fs::remove_dir_all(&mount).and_then(|()| fs::create_dir(&mount)).expect("a directory");
     it.cluster.start_all();
-    wait("the alarm", || has_alarm(&it.cluster.nodes[1]));
+    wait("the alarm", || it.cluster.nodes[1].has_alarm("backup")?.then_some(()));
     fails_with(&it, "node 2: the newest full backup is not in");
     lead(&it.cluster, 2);
     let last = it.put("k", "3");
@@ -232,7 +224,7 @@ fn a_copy_that_writes_to_the_archive_stops_both_writers_and_later_restores() {
     let mut twin = Node::new(1, port, &it.dir.path().join("copy"), &["--port", &port.to_string()]);
     // While the original is paused, it neither writes to its disk nor notices the copy.
     it.node().signal(Signal::STOP);
-    copy(&it.node().dir, &twin.dir.join("data"));
+    copy_dir(&it.node().dir, &twin.dir.join("data"));
     set(&mut twin, "INTERVAL", "100ms");
     twin.start();
     let status = |node: &Node| Some(node.client().get("/v1/backups").ok()?.json());
@@ -267,7 +259,7 @@ fn a_cluster_that_a_copy_has_outdated_reports_nothing_and_restores_warn() {
     let home = it.node().dir.clone();
     let original = it.dir.path().join("original");
     it.cluster.nodes[0].kill();
-    copy(&home, &original);
+    copy_dir(&home, &original);
     it.cluster.start_all();
     it.put("owner", "copy");
     it.ctl(&["backups", "now"], 0);
@@ -422,11 +414,11 @@ fn the_log_and_check_config_explain_a_proxy_without_its_credentials() {
     ];
     let mut it = Fixture::new(1, "");
     let check = |no_proxy: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-        command.current_dir(it.dir.path()).env_clear().envs(env).env("no_proxy", no_proxy);
-        let output = command.arg("--check-config").output().expect("it runs");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        let mut command = mmapd(&it.dir);
+        command.arg("--check-config").envs(env).env("no_proxy", no_proxy);
+        let (code, text) = code_and_text(&mut command);
+        assert_eq!(code, Some(0), "{text}");
+        text
     };
     assert!(!check("other.test,s3.test").contains("proxy"));
     let checked = check("other.test");

@@ -2,10 +2,11 @@
 //! the command line.
 
 use crate::support::process;
+use crate::support::programs::{mmapctl, mmapd};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
 use crate::lost_databases::damage;
 use process::{Client, Cluster, Node, Reply, free_port, wait};
@@ -50,9 +51,7 @@ fn offline(dir: &Path, args: &[&str]) -> Output {
 }
 
 fn run(dir: &Path, command: &str, args: &[&str]) -> Output {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    process.current_dir(dir).env_clear().arg(command).args(args).stdin(Stdio::null());
-    process.output().expect("the binary runs")
+    mmapd(dir).arg(command).args(args).output().expect("the binary runs")
 }
 
 #[track_caller]
@@ -67,11 +66,6 @@ fn alone(dir: &Path) -> Node {
     let port = free_port();
     let listen = port.to_string();
     Node::new(1, port, dir, &["--port", &listen, "--db", "db", "--log", "log"])
-}
-
-fn cluster_id(node: &Node) -> String {
-    let status = node.status().expect("a status");
-    status["cluster_id"].as_str().expect("text").to_owned()
 }
 
 #[test]
@@ -89,7 +83,7 @@ fn what_was_backed_up_comes_back_as_another_cluster() {
     assert_eq!(taken.header("mmapd-digest").map(str::len), Some(32));
     let file = format!("attachment; filename=\"mmapd-{was}.backup\"");
     assert_eq!(taken.header("content-disposition"), Some(&*file));
-    let id = cluster_id(&old);
+    let id = old.cluster_id();
     // What is written later is not in it.
     old.client().put("late", "x").expect("an answer");
 
@@ -108,7 +102,7 @@ fn what_was_backed_up_comes_back_as_another_cluster() {
     new.start();
     let mut client = new.client();
     holds(&mut client, 200);
-    assert_ne!(cluster_id(&new), id);
+    assert_ne!(new.cluster_id(), id);
     assert!(new.number("revision").is_some_and(|revision| revision >= was + BUMP));
 
     let reply = client.put("key/003", "changed").expect("an answer");
@@ -129,7 +123,7 @@ fn three_nodes_restored_from_a_follower_are_one_cluster() {
     fill(&mut old.nodes[leader].client(), 50);
     let follower = &old.nodes[(leader + 1) % 3];
     let taken = backup(&mut follower.client());
-    let id = cluster_id(follower);
+    let id = follower.cluster_id();
 
     let mut new = Cluster::new(3, "");
     let peers: Vec<String> = new
@@ -151,8 +145,8 @@ fn three_nodes_restored_from_a_follower_are_one_cluster() {
     for node in &new.nodes {
         let mut client = node.client();
         holds(&mut client, 50);
-        assert_eq!(cluster_id(node), cluster_id(&new.nodes[leader]));
-        assert_ne!(cluster_id(node), id);
+        assert_eq!(node.cluster_id(), new.nodes[leader].cluster_id());
+        assert_ne!(node.cluster_id(), id);
     }
     let written = new.nodes[(leader + 1) % 3].client().put("more", "1").expect("an answer");
     assert_eq!(written.status, 201);
@@ -335,13 +329,7 @@ fn a_damaged_backup_is_refused_and_leaves_nothing() {
 fn ends_well(home: &Path, whole: &[u8]) {
     fs::write(home.join("b"), whole).expect("a file");
     ends(&restore(home, &["b", "--db", "db", "--log", "log"]), 0, "restored 400 keys");
-    let check = Command::new(env!("CARGO_BIN_EXE_mmapd"))
-        .current_dir(home)
-        .env_clear()
-        .args(["check", "db", "log"])
-        .output()
-        .expect("the binary runs");
-    ends(&check, 0, "");
+    ends(&run(home, "check", &["db", "log"]), 0, "");
 }
 
 #[test]
@@ -392,10 +380,7 @@ fn a_damaged_database_gives_no_backup() {
         alarms.contains("database-damaged").then_some(())
     });
     let file = dir.path().join("saved");
-    let endpoint = format!("http://127.0.0.1:{}", node.port);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    command.args(["--endpoint", &endpoint, "backup"]).arg(&file);
-    let output = command.output().expect("the binary runs");
+    let output = mmapctl(node.addr).arg("backup").arg(&file).output().expect("the binary runs");
     assert!(!output.status.success() && !file.exists(), "{output:?}");
 }
 
@@ -446,7 +431,7 @@ fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
     let mut old = Cluster::start(3, "");
     let (leader, _) = old.leader_after(0);
     fill(&mut old.nodes[leader].client(), 120);
-    let id = cluster_id(&old.nodes[leader]);
+    let id = old.nodes[leader].cluster_id();
     let was = old.settle();
     let survivor = (leader + 1) % 3;
     let home = old.nodes[survivor].dir.clone();
@@ -480,7 +465,7 @@ fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
     new.start_all();
     let (leader, term) = new.leader_after(0);
     holds(&mut new.nodes[survivor].client(), 120);
-    assert_ne!(cluster_id(&new.nodes[leader]), id);
+    assert_ne!(new.nodes[leader].cluster_id(), id);
     let revision = new.nodes[leader].number("revision").expect("a number");
     assert!(revision > was + BUMP - 10, "{revision} follows {was}");
 
@@ -591,7 +576,7 @@ fn a_cluster_accepts_requests_for_itself_and_its_predecessors() {
     process::wait_for_newest_rules(first.addr, "");
     let second = restored(&first, "second");
     let third = restored(&second, "third");
-    let [first_id, second_id, third_id] = [&first, &second, &third].map(cluster_id);
+    let [first_id, second_id, third_id] = [&first, &second, &third].map(Node::cluster_id);
     let predecessors = format!("{second_id},{first_id}");
     let unrelated = "f".repeat(32);
 
@@ -611,7 +596,7 @@ fn a_cluster_accepts_requests_for_itself_and_its_predecessors() {
         };
         let put = ask("PUT", "/v1/keys/a");
         assert_eq!(put.json()["code"].as_str(), code, "{name}: {value}");
-        let id = cluster_id(node);
+        let id = node.cluster_id();
         assert_eq!(put.header("mmapd-cluster"), Some(&*id));
         assert_eq!(put.header("mmapd-restored-from"), (id == third_id).then_some(&*predecessors));
         assert_eq!(node.client().list("").expect("a listing").is_empty(), code.is_some());

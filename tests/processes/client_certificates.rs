@@ -2,9 +2,9 @@
 //! OpenSSL creates them, as it does for operators.
 
 use std::path::Path;
-use std::process::Command;
 
 use crate::support::process::{Node, free_port, wait};
+use crate::support::programs::{code_and_text, shell};
 use crate::support::timing::no_pauses;
 
 const CERTIFICATES: &str = r#"
@@ -25,17 +25,8 @@ printf '[tls]\ncert="server.pem"\nkey="server.key"\nca="ca.pem"\nrequire_client_
 /// Runs a shell command, and checks whether it succeeds and what it prints.
 #[track_caller]
 pub(crate) fn check(dir: &Path, line: &str, succeeds: bool, expected: &str) {
-    let binaries = env!("CARGO_BIN_EXE_mmapd").trim_end_matches("mmapd");
-    let done = Command::new("sh")
-        .args(["-ec", line])
-        .current_dir(dir)
-        .env_clear()
-        .env("HOME", dir)
-        .env("PATH", format!("{binaries}:{}", std::env::var("PATH").expect("a PATH")))
-        .output()
-        .expect("a shell");
-    let output = String::from_utf8_lossy(&done.stdout) + String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success() == succeeds && output.contains(expected), "{line}: {output}");
+    let (code, output) = code_and_text(shell(dir, line).env("HOME", dir));
+    assert!((code == Some(0)) == succeeds && output.contains(expected), "{line}: {output}");
 }
 
 #[test]

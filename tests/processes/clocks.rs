@@ -4,13 +4,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, pause, wait};
+use crate::support::programs::mmapd;
 use crate::support::timing::quick_elections;
 
 /// By how many seconds the clocks of the three nodes are wrong, one row after the other.
@@ -143,11 +143,8 @@ fn a_restored_backup_keeps_the_time_that_was_left() {
     let home = dir.path().join("second");
     let mut restored = Node::new(1, port, &home, &args);
     fs::write(home.join("backup"), backup).expect("a file");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    let output = command
-        .current_dir(&home)
-        .args(["restore", "backup", "--db", "db.mmapd", "--log", "log"])
-        .output();
+    let output =
+        mmapd(&home).args(["restore", "backup", "--db", "db.mmapd", "--log", "log"]).output();
     let output = output.expect("the binary runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     restored.start();

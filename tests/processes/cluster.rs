@@ -34,12 +34,6 @@ checkpoint_interval = "200ms"
 log_retain = "256KiB"
 "#;
 
-fn put(client: &mut Client, key: &str, value: &str) -> u64 {
-    let reply = client.put(key, value).expect("an answer");
-    assert!(matches!(reply.status, 200 | 201), "{}: {}", reply.status, reply.text());
-    reply.json()["revision"].as_u64().expect("a write has a revision")
-}
-
 #[test]
 fn a_write_through_any_node_is_read_through_any_other() {
     let cluster = Cluster::start(3, "");
@@ -48,7 +42,7 @@ fn a_write_through_any_node_is_read_through_any_other() {
     for round in 0..30 {
         for writer in 0..3 {
             let value = format!("{round} from {writer}");
-            let revision = put(&mut clients[writer], "color", &value);
+            let revision = clients[writer].write("color", &value);
             assert!(revision > last, "revisions grow");
             last = revision;
             for reader in [(writer + 1) % 3, (writer + 2) % 3] {
@@ -148,7 +142,7 @@ fn a_node_whose_log_is_gone_is_caught_up_by_a_snapshot() {
     let down = (leader + 1) % 3;
     let mut client = cluster.nodes[leader].client();
     for n in 0..20 {
-        put(&mut client, &format!("before{n}"), "x");
+        client.write(&format!("before{n}"), "x");
     }
     cluster.settle();
     let last = cluster.nodes[down].number("last_log_index").expect("a status");
@@ -159,7 +153,7 @@ fn a_node_whose_log_is_gone_is_caught_up_by_a_snapshot() {
     wait("the others forget what it lacks", || {
         for _ in 0..20 {
             count += 1;
-            put(&mut client, &format!("after{count}"), &value);
+            client.write(&format!("after{count}"), &value);
         }
         let others = (0..3).filter(|&at| at != down);
         let firsts: Option<Vec<u64>> =
@@ -183,7 +177,7 @@ fn a_node_whose_log_is_gone_is_caught_up_by_a_snapshot() {
 
     // What it installed survives, and it can take the log from there.
     cluster.nodes[down].kill();
-    put(&mut client, "later", "on");
+    client.write("later", "on");
     cluster.nodes[down].start();
     cluster.settle();
     let reply = cluster.nodes[down].client().get("/v1/keys/later?consistency=stale");
@@ -215,7 +209,7 @@ fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
         let (old, term) = cluster.leader_after(0);
         let before = format!("old{round}");
         let after = format!("new{round}");
-        put(&mut cluster.nodes[old].client(), "color", &before);
+        cluster.nodes[old].client().write("color", &before);
         // Requests that the old leader finds in its sockets when it wakes.
         let mut asked: Vec<Client> = (0..8).map(|_| cluster.nodes[old].client()).collect();
         for client in &mut asked {
@@ -230,7 +224,7 @@ fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
             };
             others.iter().find(leads).map(|node| node.client())
         });
-        put(&mut writer, "color", &after);
+        writer.write("color", &after);
         for client in &mut asked {
             client.send("GET", path, &[], b"").expect("the kernel takes it");
         }
@@ -303,7 +297,7 @@ fn one_node_needs_no_configuration_and_forgets_nothing() {
     assert_eq!(client.put("bytes", &binary).expect("an answer").status, 201);
     assert_eq!(client.put("empty", "").expect("an answer").status, 201);
     for n in 0..200 {
-        put(&mut client, &format!("k{n}"), &format!("v{n}"));
+        client.write(&format!("k{n}"), &format!("v{n}"));
     }
     assert_eq!(client.delete("k7").expect("an answer").json()["deleted"], 1);
     let last = client.read("k199").expect("an answer").revision().map(|revision| revision + 1);
@@ -376,7 +370,7 @@ fn a_used_port_is_named() {
 fn a_write_that_the_system_refuses_ends_the_process_without_an_acknowledgement() {
     let (_dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
-    put(&mut node.client(), "color", "blue");
+    node.client().write("color", "blue");
     // Every later append to the log fails, as on a full disk.
     node.limit(Resource::Fsize, 4096);
     let answer = node.client().put("color", b"red");
@@ -391,7 +385,7 @@ fn a_write_that_the_system_refuses_ends_the_process_without_an_acknowledgement()
 fn data_in_use_is_left_alone() {
     let (dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
-    put(&mut node.client(), "color", "blue");
+    node.client().write("color", "blue");
     let port = free_port();
     let mut second = Node::new(1, port, dir.path(), &["--port", &port.to_string()]);
     refuses(&mut second, 77, &["use"]);
@@ -402,7 +396,7 @@ fn data_in_use_is_left_alone() {
 fn the_data_of_another_node_is_left_alone() {
     let (dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
-    put(&mut node.client(), "color", "blue");
+    node.client().write("color", "blue");
     node.stop();
     let port = node.port.to_string();
     let mut other = Node::new(2, node.port, dir.path(), &["--port", &port, "--id", "2"]);
@@ -459,17 +453,17 @@ fn a_damaged_database_is_made_anew_from_the_others() {
     let mut client = cluster.nodes[leader].client();
     let value = |round: u64, n: u64| format!("{round}.{n}.{}", "v".repeat(3000));
     for n in 0..300 {
-        put(&mut client, &format!("k{n}"), &value(1, n));
+        client.write(&format!("k{n}"), &value(1, n));
     }
     wait("the log begins after the first entry", || {
         // The log is kept for the older of two checkpoints, so that may need more writes.
-        put(&mut client, "k299", &value(1, 299));
+        client.write("k299", &value(1, 299));
         (cluster.nodes[victim].number("first_log_index")? > 1).then_some(())
     });
     // Noticed at the start: everything but the meta pages is damaged.
     cluster.nodes[victim].kill();
     for n in 0..30 {
-        put(&mut client, &format!("k{n}"), &value(2, n));
+        client.write(&format!("k{n}"), &value(2, n));
     }
     let data = cluster.nodes[victim].dir.clone();
     let db = data.join("db.mmapd");
@@ -499,7 +493,7 @@ fn a_damaged_database_is_made_anew_from_the_others() {
     wait("the value is there again", || {
         (own_copy(&mut own, "k200")? == value(1, 200)).then_some(())
     });
-    put(&mut client, "after", "damage");
+    client.write("after", "damage");
     cluster.settle();
 }
 
@@ -512,7 +506,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
     let mut client = cluster.nodes[leader].client();
     let value = |n: u64| format!("{n}.{}", "w".repeat(3000));
     for n in 0..300 {
-        put(&mut client, &format!("k{n}"), &value(n));
+        client.write(&format!("k{n}"), &value(n));
     }
     cluster.settle();
     let dir = cluster.nodes[victim].dir.join("log");
@@ -538,7 +532,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
         damage(5 + round);
         damage(150 + round);
         damage(299 - round);
-        put(&mut client, "meanwhile", &value(round));
+        client.write("meanwhile", &value(round));
         cluster.nodes[victim].start();
         wait("the log is whole again", || {
             let status = cluster.nodes[victim].status()?;
@@ -606,7 +600,7 @@ fn damage_under_a_running_node_is_found_and_repaired() {
     let mut client = cluster.nodes[leader].client();
     let value = |n: u64| format!("{n}.{}", "x".repeat(3000));
     for n in 0..300 {
-        put(&mut client, &format!("k{n}"), &value(n));
+        client.write(&format!("k{n}"), &value(n));
     }
     cluster.settle();
     let data = cluster.nodes[victim].dir.clone();
@@ -650,7 +644,7 @@ fn damage_under_a_running_node_is_found_and_repaired() {
     });
     let metrics = own.get("/metrics").expect("an answer").text();
     assert!(metrics.contains("mmapd_log_repaired_entries_total 1"), "{metrics}");
-    put(&mut client, "after", "damage");
+    client.write("after", "damage");
     cluster.settle();
 }
 
@@ -660,7 +654,7 @@ fn a_clean_store_is_not_accused() {
     node.start();
     let mut client = node.client();
     for n in 0..50 {
-        put(&mut client, &format!("k{n}"), &"y".repeat(5000));
+        client.write(&format!("k{n}"), &"y".repeat(5000));
         if n % 10 == 0 {
             assert_eq!(scrub(&mut client), [""; 0]);
         }
@@ -747,7 +741,7 @@ fn leadership_moves_where_it_is_asked_to() {
             let status = wait("it leads", || heir.status().filter(|it| it["role"] == "leader"));
             assert_eq!(status["term"], body["term"]);
         }
-        put(&mut cluster.nodes[to % 3].client(), "after", &to.to_string());
+        cluster.nodes[to % 3].client().write("after", &to.to_string());
     }
     let (old, _) = cluster.leader_after(0);
     let chosen = move_to(&cluster.nodes[(old + 1) % 3], "").json()["id"].as_u64();
@@ -767,7 +761,7 @@ fn leadership_moves_where_it_is_asked_to() {
         (reply.status == 422).then_some(reply)
     });
     assert!(refused.text().contains("did not respond"), "{}", refused.text());
-    put(&mut cluster.nodes[leader].client(), "after", "a refusal");
+    cluster.nodes[leader].client().write("after", "a refusal");
 }
 
 /// The kernel closes a dead process's connections, and its followers notice that.

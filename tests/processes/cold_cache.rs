@@ -1,9 +1,9 @@
 //! A node whose database is not in the page cache, as after a reboot.
 
 use std::fs;
-use std::process::Command;
 
 use crate::support::process::{Client, Cluster, wait};
+use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
@@ -35,7 +35,7 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
     node.stop();
     fs::write(node.dir.join("slow.c"), SLOW_DISK).unwrap();
     let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
-    assert!(Command::new("cc").args(arguments).current_dir(&node.dir).status().unwrap().success());
+    assert!(isolated("cc").args(arguments).current_dir(&node.dir).status().unwrap().success());
     node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
     node.start();
     let node = &cluster.nodes[0];

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -13,6 +13,7 @@ use socket2::{Domain, Socket, Type};
 use crate::net::Net;
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, pause, wait, whole_machine};
+use crate::support::programs::isolated;
 use crate::support::timing::{DEADLINE, no_pauses};
 
 /// Enough for the connections of a test, on both of their ends.
@@ -179,8 +180,8 @@ fn a_watch_ends_when_the_machine_of_its_client_is_gone() {
     let mut cluster = Cluster::at(vec![(Some(space), addr)], tuning);
     net.enter();
     cluster.start_all();
-    let mut client = Command::new("ip")
-        .args(["netns", "exec", &client_space, env!("CARGO_BIN_EXE_mmapctl"), "watch"])
+    let mut client = isolated("ip")
+        .args(["netns", "exec", &client_space, "mmapctl", "watch"])
         .env("MMAPD_ENDPOINTS", format!("http://{addr}"))
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -2,17 +2,17 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::programs::{isolated, mmapctl};
 
 /// Takes a snapshot of a running node's data, without its config file.
 fn copy_data(original: &Node, copy: &Node) {
     original.signal(Signal::STOP);
-    let mut command = Command::new("sh");
+    let mut command = isolated("sh");
     command.args(["-c", "cp -a db.mmapd* log \"$0\""]).arg(&copy.dir).current_dir(&original.dir);
     let status = command.status();
     original.signal(Signal::CONT);
@@ -100,8 +100,7 @@ fn a_copy_of_a_running_member_is_refused_and_stays_out() {
         });
         assert!(status["duplicates"].as_array().expect("a list").contains(&expected), "{status}");
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    let shown = command.args(["status", "--endpoint", &url(witness)]).output().expect("it runs");
+    let shown = mmapctl(url(witness)).arg("status").output().expect("it runs");
     let both = format!(
         "runs at {}. A copy of it was refused at {}",
         url(&cluster.nodes[leader]),

@@ -40,6 +40,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use socket2::{Domain, Socket, Type};
 use support::process::{Cluster, wait};
+use support::programs::{MMAPCTL, MMAPD, isolated, mmapctl};
 
 /// The exit codes of `mmapctl --help`.
 const FAILURE: Option<i32> = Some(1);
@@ -59,9 +60,8 @@ impl Ctl {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-        command.args(args).env("MMAPD_ENDPOINTS", self.endpoints.join(","));
-        command.env_remove("MMAPD_TOKEN").stdin(Stdio::null());
+        let mut command = mmapctl(self.endpoints.join(","));
+        command.args(args);
         command
     }
 
@@ -270,8 +270,7 @@ fn transactions_leases_and_locks() {
     assert_eq!(ctl.fails(&["put", "jobs/last", "2", "--fence", &fence]).0, PRECONDITION);
 
     // The command has the token, its exit code is ours, and the lock is free afterwards.
-    let mmapctl = env!("CARGO_BIN_EXE_mmapctl");
-    let script = format!("{mmapctl} put jobs/last 3 --fence \"$MMAPD_FENCE\" && exit 7");
+    let script = format!("{MMAPCTL} put jobs/last 3 --fence \"$MMAPD_FENCE\" && exit 7");
     let ran = ctl.run(&["lock", "run", "jobs", "--", "sh", "-c", &script]);
     assert_eq!(ran.status.code(), Some(7), "{}", text(&ran.stderr));
     assert_eq!(ctl.says(&["get", "jobs/last"]), "3");
@@ -283,7 +282,7 @@ fn transactions_leases_and_locks() {
     let dir = tempfile::tempdir().expect("a folder");
     let began = dir.path().join("began");
     let script = format!(
-        "trap '{mmapctl} put jobs/last 4 --fence \"$MMAPD_FENCE\"; exit 9' TERM
+        "trap '{MMAPCTL} put jobs/last 4 --fence \"$MMAPD_FENCE\"; exit 9' TERM
          touch {}; while :; do sleep 0.05; done",
         began.display()
     );
@@ -425,8 +424,7 @@ fn who_loses_a_lock_is_ended_and_told() {
     assert_eq!(ctl.says(&["lease", "ls", "-o", "json"]), "", "nothing is left of either");
 
     // Lost too shortly before the end for anybody to look.
-    let mmapctl = env!("CARGO_BIN_EXE_mmapctl");
-    let give_back = format!("{mmapctl} lock release jobs ${{MMAPD_FENCE##*:}}");
+    let give_back = format!("{MMAPCTL} lock release jobs ${{MMAPD_FENCE##*:}}");
     let run = |script: &str| ctl.run(&["lock", "run", "jobs", "--", "sh", "-c", script]);
     let lost = run(&give_back);
     assert_eq!(lost.status.code(), UNAVAILABLE);
@@ -589,10 +587,7 @@ fn a_backup_becomes_another_cluster() {
     let to = ["--id", "1", "--db", &db, "--log", &log];
     assert_eq!(ctl.fails(&[&["restore", &damaged][..], &to].concat()).0, FAILURE);
     ctl.says(&[&["restore", &file][..], &to].concat());
-    let dump = Command::new(env!("CARGO_BIN_EXE_mmapd"))
-        .args(["export", &db, &log])
-        .output()
-        .expect("mmapd runs");
+    let dump = isolated(MMAPD).args(["export", &db, &log]).output().expect("mmapd runs");
     let dump: Json = serde_json::from_slice(&dump.stdout).expect("JSON");
     assert_eq!(dump, json!({"kept": "yes"}));
     assert_eq!(ctl.fails(&[&["restore", &file][..], &to].concat()).0, FAILURE);

@@ -6,7 +6,7 @@ use crate::support::timing::{DEADLINE, quick_elections};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, ChildStdin, ExitStatus, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
@@ -14,16 +14,10 @@ use flate2::read::GzDecoder;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value as Json;
 use support::process::{Cluster, wait};
-
-fn mmapctl(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    command.args(args).env_remove("MMAPD_ENDPOINTS").env_remove("MMAPD_TOKEN");
-    command.env("XDG_CONFIG_HOME", "/nonexistent");
-    command
-}
+use support::programs::{MMAPCTL, MMAPD, isolated, mmapctl};
 
 fn run(args: &[&str]) -> Output {
-    mmapctl(args).stdin(Stdio::null()).output().expect("mmapctl runs")
+    isolated(MMAPCTL).args(args).output().expect("mmapctl runs")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -92,8 +86,8 @@ impl Play {
     }
 
     fn start_with(more: &[&str]) -> Self {
-        let mut child = mmapctl(&["playground", "--port", "0", "--mmapd"])
-            .arg(env!("CARGO_BIN_EXE_mmapd"))
+        let mut child = isolated(MMAPCTL)
+            .args(["playground", "--port", "0", "--mmapd", MMAPD])
             .args(more)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -263,7 +257,8 @@ fn torture_leaves_a_node_that_does_not_answer() {
     let urls = cluster.nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.port));
     let urls = urls.collect::<Vec<_>>().join(",");
     hung.signal(Signal::STOP);
-    let mut child = mmapctl(&["--endpoint", &urls, "-o", "json", "torture"])
+    let mut child = mmapctl(&urls)
+        .args(["-o", "json", "torture"])
         .args(["--duration", "1", "--keys", "200"])
         .stdout(Stdio::piped())
         .spawn()
@@ -278,7 +273,8 @@ fn torture_ends_when_somebody_insists() {
     let cluster = Cluster::start(1, "");
     let node = &cluster.nodes[0];
     let url = format!("http://127.0.0.1:{}", node.port);
-    let mut child = mmapctl(&["--endpoint", &url, "--timeout", "5m", "torture"])
+    let mut child = mmapctl(&url)
+        .args(["--timeout", "5m", "torture"])
         .args(["--duration", "300"])
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -307,7 +303,8 @@ fn torture_is_clean_while_a_node_is_killed() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("history.jsonl");
     let name = file.to_str().expect("text");
-    let torture = mmapctl(&["--endpoint", &endpoints, "-o", "json", "torture"])
+    let torture = mmapctl(&endpoints)
+        .args(["-o", "json", "torture"])
         .args(["--duration", "6", "--clients", "5", "--keys", "4", "--history", name])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -4,11 +4,11 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 
 use crate::faults::system;
 use crate::skip::require;
 use crate::support::process::{Node, free_port, wait};
+use crate::support::programs::isolated;
 
 /// More than changes may take in memory while a checkpoint waits.
 const ROOM: usize = 320 << 20;
@@ -37,13 +37,8 @@ impl<'a> Mounted<'a> {
 impl Drop for Mounted<'_> {
     fn drop(&mut self) {
         // A failure leaves a folder that the next start of the machine removes.
-        let _ = Command::new("umount").arg(self.0).status();
+        let _ = isolated("umount").arg(self.0).status();
     }
-}
-
-fn has_alarm(node: &Node) -> Option<bool> {
-    let alarms = node.status()?["alarms"].clone();
-    Some(alarms.as_array()?.iter().any(|alarm| alarm == "no-space"))
 }
 
 #[test]
@@ -69,11 +64,11 @@ fn a_node_refuses_what_its_database_has_no_room_for() {
         let reply = client.put(&format!("key{number}?timeout=1s"), &value).expect("an answer");
         (reply.status == 507).then_some(())
     });
-    wait("the node raises the alarm", || has_alarm(&node)?.then_some(()));
+    wait("the node raises the alarm", || node.has_alarm("no-space")?.then_some(()));
     assert_eq!(client.get("/readyz").expect("an answer").status, 200, "it can be read");
 
     filler.set_len(0).expect("a file");
-    wait("the alarm ends", || (!has_alarm(&node)?).then_some(()));
+    wait("the alarm ends", || (!node.has_alarm("no-space")?).then_some(()));
     wait("writes are taken again", || {
         let reply = client.ask("PUT", "/v1/keys/a", &[], &value).expect("an answer");
         (reply.status < 300).then_some(())

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -25,6 +25,7 @@ use store::disk::LinuxDisk;
 use store::disk::throttle::Unthrottled;
 use store::{CheckpointJob, Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError};
 use support::process::{Client, Node, free_port, wait};
+use support::programs::{MMAPD, isolated};
 use testing::{CarryOut, Hook, HookedDisk, Op, SimDisk, Survival};
 
 /// Set for the process that is to be killed: directory, number of the operation, moment.
@@ -385,7 +386,7 @@ fn victim() {
 
 /// Runs the victim; the last order that it acknowledged, and whether it came to its end.
 fn run_victim(dir: &Path, left: u64, moment: Moment) -> (u64, bool) {
-    let mut child = Command::new(std::env::current_exe().unwrap())
+    let mut child = isolated(std::env::current_exe().unwrap())
         .args(["--exact", "faults::victim", "--ignored", "--nocapture", "--test-threads=1"])
         .env(VICTIM, format!("{} {left} {moment:?}", dir.display()))
         .stdout(Stdio::piped())
@@ -494,7 +495,7 @@ fn killed_around_every_operation_a_node_loses_nothing() {
 
 /// Runs a command of the system; what it wrote.
 pub(crate) fn system(words: &[&str]) -> Result<String, String> {
-    let output = Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output();
+    let output = isolated(words[0]).args(&words[1..]).output();
     let output = output.map_err(|error| format!("{}: {error}", words[0]))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
@@ -777,7 +778,7 @@ fn a_log_in_bad_sectors_can_be_checked() {
     undo.later(&["umount", &at]);
     let segments = fs::read_dir(&at).unwrap().map(|entry| entry.unwrap().path());
     assert!(segments.into_iter().any(|file| fs::read(file).is_err()), "one cannot be read");
-    let mut check = Command::new(env!("CARGO_BIN_EXE_mmapd"));
+    let mut check = isolated(MMAPD);
     let output = check.args(["check", &path("node/db.mmapd"), &at]).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(65), "{said}");

@@ -3,17 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use crate::lost_databases::damage;
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::programs::{code_and_text, mmapd};
 
-/// Runs `mmapd` in `dir`. Returns its exit code and all of its output.
-fn mmapd(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    let output = command.current_dir(dir).args(args).stdin(Stdio::null()).output();
-    let output = output.expect("the binary runs");
-    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+fn run(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
+    code_and_text(mmapd(dir).args(args))
 }
 
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -90,7 +86,7 @@ fn a_corrupt_marker_is_reported_and_rebuilt() {
             assert!(scrub.text().contains(&name), "{}", scrub.text());
         }
         node.stop();
-        let (code, report) = mmapd(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
+        let (code, report) = run(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
         assert_eq!(
             (code == Some(0), report.contains(&name)),
             (is_running, !is_running),
@@ -108,7 +104,7 @@ fn check_reports_every_kind_of_corrupt_marker() {
     node.stop();
     let names = replica::node::Marker::ALL.map(|it| format!("db.mmapd.{}", it.extension()));
     names.iter().for_each(|name| fs::write(node.dir.join(name), "?").expect("a file"));
-    let (code, report) = mmapd(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
+    let (code, report) = run(&node.dir, &["check", "--db", "db.mmapd", "--log", "log"]);
     assert!(code == Some(65) && names.iter().all(|name| report.contains(name)), "{report}");
 }
 
@@ -149,11 +145,11 @@ fn check_corruption_inside_valid_checksums(has_pages: bool, finding: &str) {
     fs::write(node.dir.join("corrupt"), &file).expect("a file");
 
     let before = contents(&node.dir).into_keys().collect::<Vec<_>>();
-    assert_eq!(mmapd(&node.dir, &["verify", "intact"]).0, Some(0));
-    let (code, message) = mmapd(&node.dir, &["verify", "corrupt"]);
+    assert_eq!(run(&node.dir, &["verify", "intact"]).0, Some(0));
+    let (code, message) = run(&node.dir, &["verify", "corrupt"]);
     assert!(code == Some(1) && message.contains(finding), "{code:?}: {message}");
     assert!(contents(&node.dir).into_keys().eq(before), "no temporary file is left");
-    assert_eq!(mmapd(&node.dir, &["restore", "corrupt", "--db", "d", "--log", "l"]).0, Some(65));
+    assert_eq!(run(&node.dir, &["restore", "corrupt", "--db", "d", "--log", "l"]).0, Some(65));
 }
 
 #[test]
@@ -164,10 +160,10 @@ fn the_backup_of_a_corrupt_node_names_the_cause_and_tries_the_next_endpoint() {
             cluster.nodes.iter().map(|it| format!("http://{}", it.addr)).collect();
         let (node, all) = (&cluster.nodes[0], urls.join(","));
         node.client().put("color", "ultramarine".repeat(2000)).expect("a response");
-        assert_eq!(mmapd(&node.dir, &["save", "first", "--endpoint", &urls[0]]).0, Some(0));
+        assert_eq!(run(&node.dir, &["save", "first", "--endpoint", &urls[0]]).0, Some(0));
         assert!(damage(&node.dir.join("db.mmapd"), &"ultramarine".repeat(100)) > 0);
 
-        let (code, message) = mmapd(&node.dir, &["save", "second", "--endpoint", &all]);
+        let (code, message) = run(&node.dir, &["save", "second", "--endpoint", &all]);
         assert_eq!(code, Some(i32::from(size == 1)), "{message}");
         assert_eq!(message.contains("corrupt page"), size == 1, "{message}");
         assert_eq!(node.dir.join("second").exists(), size > 1);

@@ -6,10 +6,11 @@ use crate::support;
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
 use support::process::{Client, Cluster, Node, free_port, stays, wait};
+use support::programs::{MMAPCTL, isolated, mmapd};
 
 /// What `/readyz` says while a node does not serve.
 fn waits_for(node: &Node, words: &str) {
@@ -20,11 +21,6 @@ fn waits_for(node: &Node, words: &str) {
     assert_eq!(node.client().get("/livez").expect("an answer").status, 200);
     let refused = node.client().read("a").expect("an answer");
     assert_eq!((refused.status, &refused.json()["code"]), (503, &"no-leader".into()));
-}
-
-fn cluster_id(node: &Node) -> String {
-    let status = node.status().expect("it serves");
-    status["cluster_id"].as_str().expect("an id").to_owned()
 }
 
 fn alarms(node: &Node) -> String {
@@ -59,14 +55,14 @@ fn swap_volume(node: &Node, is_there: bool) {
 }
 
 fn ctl(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_mmapctl")).args(args).output().expect("mmapctl runs")
+    isolated(MMAPCTL).args(args).output().expect("mmapctl runs")
 }
 
 #[test]
 fn nodes_without_their_volumes_found_no_second_cluster() {
     let mut cluster = Cluster::start(3, "");
     is_written(&cluster.nodes[0], "a", "1");
-    let id = cluster_id(&cluster.nodes[0]);
+    let id = cluster.nodes[0].cluster_id();
     cluster.settle();
     cluster.nodes.iter_mut().for_each(Node::kill);
     swap_volume(&cluster.nodes[1], false);
@@ -85,7 +81,7 @@ fn nodes_without_their_volumes_found_no_second_cluster() {
     for node in &mut cluster.nodes {
         node.wait_ready();
         assert_eq!(node.client().read("a").expect("an answer").text(), "1");
-        assert_eq!(cluster_id(node), id);
+        assert_eq!(node.cluster_id(), id);
     }
 }
 
@@ -122,7 +118,7 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
 
     cluster.nodes[2].start();
     assert_eq!(cluster.nodes[2].client().read("a").expect("an answer").text(), "1");
-    assert_eq!(cluster_id(&cluster.nodes[2]), cluster_id(&cluster.nodes[0]));
+    assert_eq!(cluster.nodes[2].cluster_id(), cluster.nodes[0].cluster_id());
     cluster.settle();
     cluster.nodes[2].kill();
     cluster.nodes[2].start();
@@ -184,7 +180,7 @@ fn a_node_that_others_know_founds_nothing_alone() {
     nodes.iter_mut().for_each(Node::spawn);
     nodes.iter_mut().for_each(Node::wait_ready);
     is_written(&nodes[0], "a", "1");
-    let id = cluster_id(&nodes[0]);
+    let id = nodes[0].cluster_id();
 
     // The list is removed, as it may be, and later the volume is not mounted.
     nodes[1].kill();
@@ -197,7 +193,7 @@ fn a_node_that_others_know_founds_nothing_alone() {
     nodes.iter_mut().for_each(Node::kill);
     nodes[1].start();
     is_written(&nodes[1], "a", "2");
-    let own = cluster_id(&nodes[1]);
+    let own = nodes[1].cluster_id();
     assert_ne!(own, id);
     // Then the other one comes and takes it for its member.
     nodes[0].spawn();
@@ -238,10 +234,10 @@ fn a_node_whose_cluster_is_named_does_not_found_another() {
 /// Restores a backup for a node of a cluster that does not run.
 fn restore(node: &Node, backup: &[u8], more: &[&str]) {
     fs::write(node.dir.join("b"), backup).expect("a file");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
+    let mut command = mmapd(&node.dir);
     command.args(["restore", "b", "--db", "db.mmapd", "--log", "log"]).args(more);
     let id = node.id.to_string();
-    let done = command.args(["--id", &id]).current_dir(&node.dir).output().expect("mmapd runs");
+    let done = command.args(["--id", &id]).output().expect("mmapd runs");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
 
@@ -250,7 +246,7 @@ fn every_restore_is_another_cluster_whose_nodes_agree() {
     let old = Cluster::start(1, "");
     is_written(&old.nodes[0], "a", "1");
     let backup = old.nodes[0].client().get("/v1/backup").expect("an answer").body;
-    let mut seen = vec![(cluster_id(&old.nodes[0]), 0)];
+    let mut seen = vec![(old.nodes[0].cluster_id(), 0)];
     for _ in 0..2 {
         let mut new = Cluster::new(3, "");
         for node in &new.nodes {
@@ -259,8 +255,8 @@ fn every_restore_is_another_cluster_whose_nodes_agree() {
         new.nodes[0].spawn();
         waits_for(&new.nodes[0], "node 2 at");
         new.start_all();
-        let id = cluster_id(&new.nodes[0]);
-        assert!(new.nodes.iter().all(|node| cluster_id(node) == id), "one cluster");
+        let id = new.nodes[0].cluster_id();
+        assert!(new.nodes.iter().all(|node| node.cluster_id() == id), "one cluster");
         is_written(&new.nodes[2], "b", "2");
         let revision = new.nodes[0].client().read("b").expect("an answer").revision();
         let revision = revision.expect("a revision");
@@ -285,11 +281,9 @@ fn no_backup_is_restored_while_the_settings_name_the_old_cluster() {
     let old = Cluster::start(1, "");
     let backup = old.nodes[0].client().get("/v1/backup").expect("an answer").body;
     fs::write(dir.path().join("b"), backup).expect("a file");
-    let id = cluster_id(&old.nodes[0]);
+    let id = old.nodes[0].cluster_id();
     fs::write(dir.path().join("c"), format!("[cluster]\nid = \"{id}\"\n")).expect("a file");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    command.args(["restore", "b", "--config", "c"]).current_dir(dir.path());
-    let refused = command.output().expect("mmapd runs");
+    let refused = mmapd(&dir).args(["restore", "b", "--config", "c"]).output().expect("mmapd runs");
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(78) && said.contains("remove it"), "{refused:?}");
     assert!(!dir.path().join("data/db.mmapd").exists(), "nothing was restored");

@@ -8,19 +8,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::database_disk::Mounted;
 use crate::faults::{Undo, all_there, fill, node_in, put_some, put_until_refused, tmpfs};
 use crate::skip::require;
 use crate::support::process::{Cluster, Node, stays, wait};
+use crate::support::programs::mmapctl;
 use crate::support::timing::quick_elections;
-
-fn has_alarm(node: &Node) -> bool {
-    let status = node.status().unwrap_or_default();
-    status["alarms"].as_array().is_some_and(|all| all.iter().any(|alarm| alarm == "no-space"))
-}
 
 fn takes_writes(node: &Node) -> Option<()> {
     (node.client().put("after", "z").ok()?.status < 300).then_some(())
@@ -45,7 +40,7 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let refused = put_until_refused(&mut client, 30_000, 5_000, &mut kept);
     println!("{} writes were acknowledged, then {refused:?}", kept.len());
     assert_eq!(refused, Some(507), "{}", node.log_tail());
-    wait("the alarm", || has_alarm(&node).then_some(()));
+    wait("the alarm", || node.has_alarm("no-space")?.then_some(()));
     all_there(&mut client, &kept);
     // Deletions have the room that was reserved.
     let some: Vec<String> = kept.keys().take(30).cloned().collect();
@@ -60,7 +55,7 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     all_there(&mut client, &kept);
     fs::remove_file(at.join("filler")).unwrap();
     wait("writes are taken again", || takes_writes(&node));
-    wait("the alarm ends", || (!has_alarm(&node)).then_some(()));
+    wait("the alarm ends", || (!node.has_alarm("no-space")?).then_some(()));
     assert!(reserve.exists(), "room is reserved again");
     all_there(&mut client, &kept);
     node.kill();
@@ -164,8 +159,8 @@ fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
         cluster.leader_now(term).filter(|(leader, _)| *leader != full)
     });
     stays(Duration::from_secs(2), "writes are taken", || takes_writes(other).is_some());
-    let mut members = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    members.args(["--endpoint", &other.addr.to_string(), "cluster"]);
+    let mut members = mmapctl(other.addr);
+    members.arg("cluster");
     wait("the list of members shows the full disk", || {
         let table = String::from_utf8(members.output().unwrap().stdout).unwrap();
         let states = table.lines().skip(1).take(3).filter_map(|row| row.split_whitespace().nth(3));

@@ -4,12 +4,13 @@
 use crate::support;
 use crate::support::timing::default_timeouts;
 
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::time::Duration;
 
 use client::{Client, LockOptions};
 use rustix::process::{Pid, Signal, kill_process};
 use support::process::{Cluster, stays, wait};
+use support::programs::mmapctl;
 
 const TTL: Duration = Duration::from_secs(5);
 
@@ -18,13 +19,6 @@ fn urls(cluster: &Cluster, first: usize) -> Vec<String> {
     let mut nodes: Vec<_> = cluster.nodes.iter().collect();
     nodes.rotate_left(first);
     nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.port)).collect()
-}
-
-fn mmapctl(cluster: &Cluster, first: usize, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    command.env("MMAPD_ENDPOINTS", urls(cluster, first).join(",")).args(args);
-    command.stdin(Stdio::null());
-    command
 }
 
 fn runs(child: &mut Child) -> bool {
@@ -37,7 +31,7 @@ fn leases_outlive(cluster: &Cluster, hangs: usize) {
     let client = Client::new(urls(cluster, hangs)).expect("URLs");
     let session = runtime.block_on(client.session(TTL)).expect("a session");
     let args = ["lock", "run", "jobs", "--ttl", "5s", "--", "sleep", "1000"];
-    let mut job = mmapctl(cluster, hangs, &args).spawn().expect("it runs");
+    let mut job = mmapctl(urls(cluster, hangs).join(",")).args(args).spawn().expect("it runs");
     let info = || runtime.block_on(client.lock_info("jobs")).expect("an answer");
     let token = wait("the job has the lock", info).holder.token;
     cluster.nodes[hangs].signal(Signal::STOP);
@@ -47,7 +41,10 @@ fn leases_outlive(cluster: &Cluster, hangs: usize) {
     let client = Client::new(urls(cluster, hangs)).expect("URLs");
     let late = runtime.block_on(client.session(TTL)).expect("a session");
     assert!(late.is_alive());
-    let get = mmapctl(cluster, hangs, &["ls", "--timeout", "3s"]).output().expect("it runs");
+    let get = mmapctl(urls(cluster, hangs).join(","))
+        .args(["ls", "--timeout", "3s"])
+        .output()
+        .expect("it runs");
     assert!(get.status.success(), "{}", String::from_utf8_lossy(&get.stderr));
     cluster.nodes[hangs].signal(Signal::CONT);
     kill_process(Pid::from_child(&job), Signal::TERM).expect("our child");

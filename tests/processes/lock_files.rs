@@ -1,11 +1,11 @@
 //! Lock files that are deleted under a running node.
 
 use std::fs::{self, File};
-use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::programs::mmapd;
 
 const IN_USE: Option<i32> = Some(77);
 
@@ -24,8 +24,8 @@ fn deleted_lock_files_stop_no_writes_and_admit_no_second_process() {
         Node::new(1, port, &node.dir, &["--db=db.mmapd", "--log=log", &format!("--port={port}")]);
     second.spawn();
     assert_eq!(second.exit_code(), IN_USE);
-    let mut check = Command::new(&node.program);
-    check.args(["check", "--db=db.mmapd", "--log=log"]).current_dir(&node.dir);
+    let mut check = mmapd(&node.dir);
+    check.args(["check", "--db=db.mmapd", "--log=log"]);
     assert_eq!(check.output().unwrap().status.code(), IN_USE);
     node.signal(Signal::CONT);
 

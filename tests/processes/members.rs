@@ -16,6 +16,7 @@ use crate::load::Load;
 use crate::support::timing::{no_pauses, quick_elections};
 use serde_json::{Value as Json, json};
 use support::process::{Client, Cluster, Node, Reply, free_port, wait, wait_for_more};
+use support::programs::copy_dir;
 
 /// A node that is given nothing but its place.
 fn bare(id: u64, dir: &Path, more: &[&str]) -> Node {
@@ -503,31 +504,17 @@ fn a_snapshot_goes_on_where_its_connection_broke() {
     assert_eq!(number("mmapd_raft_snapshots_sent_total"), 1);
 }
 
-/// Copies a folder with all that is in it.
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
-        let entry = entry.expect("an entry");
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).expect("a file");
-        }
-    }
-}
-
 /// The files of a node that does not run, as they are now.
 fn image(node: &Node) -> tempfile::TempDir {
     let image = tempfile::tempdir().expect("a folder");
-    copy(&node.dir, image.path());
+    copy_dir(&node.dir, image.path());
     image
 }
 
 /// Somebody restores a snapshot of the machine.
 fn set_back(node: &Node, image: &tempfile::TempDir) {
     fs::remove_dir_all(&node.dir).expect("it was there");
-    copy(image.path(), &node.dir);
+    copy_dir(image.path(), &node.dir);
 }
 
 fn write_some(node: &Node, name: &str) {

@@ -1,6 +1,7 @@
 //! The memory of a node whose load has ended, and the automatic memory limit.
 
 use crate::support::process::{Cluster, Node, free_port, metric, wait, wait_at_most};
+use crate::support::programs::{MMAPD, mmapd};
 use crate::support::timing::DEADLINE;
 
 const KEYS: u64 = 200_000;
@@ -37,7 +38,7 @@ fn in_small_container(dir: &std::path::Path, settings: &str) -> (Node, String) {
         echo $((240 << 20)) | tee $cgroup/memory.max >$cgroup/memory/memory.limit_in_bytes
         exec "$0" --config node.toml --port $1"#;
     let port = free_port();
-    let args = ["-rm", "sh", "-ec", SCRIPT, env!("CARGO_BIN_EXE_mmapd"), &port.to_string()];
+    let args = ["-rm", "sh", "-ec", SCRIPT, MMAPD, &port.to_string()];
     let mut node = Node::new(1, port, dir, &args);
     node.program = "unshare".into();
     std::fs::write(dir.join("node.toml"), settings).expect("a file");
@@ -76,8 +77,8 @@ fn explicit_sizes_override_only_the_automatic_memory_limit() {
 #[test]
 fn check_config_warns_of_a_setting_that_overrides_the_memory_limit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    check.arg("--check-config").env("MMAPD_LIMITS__WATCHES", "400000000").current_dir(dir.path());
+    let mut check = mmapd(&dir);
+    check.arg("--check-config").env("MMAPD_LIMITS__WATCHES", "400000000");
     let output = check.output().expect("mmapd runs");
     let warnings = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{warnings}");

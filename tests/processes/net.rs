@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd as _;
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::support::programs::isolated;
 
 /// On the bridge; nodes count from 1.
 const CLIENTS: u8 = 254;
@@ -123,7 +124,7 @@ fn address(host: u8) -> Ipv4Addr {
 }
 
 fn ip(args: &[&str]) -> Result<(), String> {
-    let done = Command::new("ip").args(args).output().map_err(|error| format!("ip: {error}"))?;
+    let done = isolated("ip").args(args).output().map_err(|error| format!("ip: {error}"))?;
     let why = String::from_utf8_lossy(&done.stderr);
     if done.status.success() { Ok(()) } else { Err(format!("ip {}: {why}", args.join(" "))) }
 }

@@ -1,13 +1,13 @@
 //! What an orchestrator relies on: readiness during a rollout, and signals to PID 1.
 
 use std::fs::{self, File};
-use std::process::Command;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal};
 
 use crate::skip::require;
 use crate::support::process::{Client, Node, free_port, send_signal, wait};
+use crate::support::programs::{MMAPD, isolated};
 use crate::support::proxy::{Held, Proxy};
 
 #[test]
@@ -52,7 +52,7 @@ fn a_restarted_node_is_ready_once_the_voters_reach_it() {
 #[test]
 fn sigterm_ends_pid_1_during_and_after_its_startup() {
     let unshare = || {
-        let mut command = Command::new("unshare");
+        let mut command = isolated("unshare");
         command.args(["--pid", "--kill-child"]);
         command
     };
@@ -63,9 +63,9 @@ fn sigterm_ends_pid_1_during_and_after_its_startup() {
     for (is_stuck, code) in [(true, 143), (false, 0)] {
         let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
         let config = dir.path().join("node.toml");
-        assert!(Command::new("mkfifo").arg(&config).status().expect("it runs").success());
+        assert!(isolated("mkfifo").arg(&config).status().expect("it runs").success());
         let mut parent = unshare()
-            .args([env!("CARGO_BIN_EXE_mmapd"), "--config=node.toml", &format!("--port={port}")])
+            .args([MMAPD, "--config=node.toml", &format!("--port={port}")])
             .current_dir(&dir)
             .stderr(File::create(dir.path().join("log")).expect("a file"))
             .spawn()

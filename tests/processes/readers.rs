@@ -1,19 +1,19 @@
 //! A tool reads the files of a stopped node just when the node is started again.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
 use crate::support::process::{Cluster, Node, send_signal, stays, wait};
+use crate::support::programs::mmapd;
 
 /// Runs `mmapd check` on the files of a node and stops it while it holds their lock.
 fn paused_check(node: &Node) -> Child {
     wait("`mmapd check` is paused while it reads", || {
-        let mut check = Command::new(&node.program)
+        let mut check = mmapd(&node.dir)
             .args(["check", "db.mmapd", "log"])
-            .current_dir(&node.dir)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()

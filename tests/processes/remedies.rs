@@ -4,10 +4,10 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::process::Command;
 
 use crate::skip::require;
 use crate::support::process::{Cluster, Node, free_port, metric, wait};
+use crate::support::programs::{MMAPD, isolated, mmapctl, shell};
 use crate::support::timing::quick_elections;
 
 /// The user and group of the service, who are never root.
@@ -30,7 +30,7 @@ fn service(args: &[&str]) -> Option<(tempfile::TempDir, Node)> {
     let program = dir.path().join("mmapd");
     // Not copied by this process: what other tests start at the same time would keep the file open
     // for writing, and then it cannot run.
-    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_mmapd")).arg(&program).status();
+    let copied = isolated("cp").arg(MMAPD).arg(&program).status();
     assert!(copied.expect("cp runs").success(), "room for the program");
     let program = [program.to_str().expect("text"), &listen[0], &listen[1]];
     let mut node = Node::new(1, port, &home, &[&as_service[..], &program, args].concat());
@@ -50,13 +50,8 @@ fn told(node: &Node, start: &str, end: char) -> String {
     log[from..].split(end).next().unwrap_or_default().to_owned()
 }
 
-/// Runs a command, which finds `mmapd` and `mmapctl`.
-fn shell(dir: &Path, command: &str) {
-    let programs = Path::new(env!("CARGO_BIN_EXE_mmapd")).parent().expect("a folder");
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("text"));
-    let mut shell = Command::new("sh");
-    let status = shell.current_dir(dir).env("PATH", path).args(["-c", command]).status();
-    assert!(status.expect("a shell").success(), "{command}");
+fn run_script(dir: &Path, command: &str) {
+    assert!(shell(dir, command).status().expect("a shell").success(), "{command}");
 }
 
 /// The command in a message that begins like this.
@@ -95,10 +90,6 @@ fn replace_list(node: &Node, cluster: &str) {
     fs::write(path, format!("{rest}\n[cluster]\n{cluster}\n")).expect("a file");
 }
 
-fn cluster_id(node: &Node) -> String {
-    node.status().expect("it serves")["cluster_id"].as_str().expect("an id").to_owned()
-}
-
 fn write(node: &Node, keys: &[&str]) {
     for key in keys {
         let put = || (node.client().put(key, "1").ok()?.status < 300).then_some(());
@@ -116,8 +107,7 @@ fn a_service_opens_what_root_restored() {
     node.kill();
     fs::write(node.dir.join("backup"), backup).expect("a file");
     fs::remove_dir_all(node.dir.join("data")).expect("a folder");
-    let program = env!("CARGO_BIN_EXE_mmapd");
-    shell(&node.dir, &format!("{program} restore backup --id 1"));
+    run_script(&node.dir, "mmapd restore backup --id 1");
     for name in ["data", "data/log", "data/db.mmapd"] {
         let meta = fs::metadata(node.dir.join(name)).expect("it was restored");
         assert_eq!((meta.uid(), meta.gid()), (SERVICE, SERVICE), "{name}");
@@ -135,7 +125,7 @@ fn a_service_gets_the_folder_of_another_user_as_it_says() {
     node.spawn();
     assert_eq!(node.exit_code(), Some(74));
     let command = told(&node, "chown -R", '`').replace("DIRECTORY", "data");
-    shell(&node.dir, &command);
+    run_script(&node.dir, &command);
     node.start();
 }
 
@@ -152,7 +142,7 @@ fn a_secret_that_is_made_private_as_the_node_says_can_still_be_read() {
     let command = told(&node, "chgrp", '\n');
     let command = command.rsplit_once(" path=").map_or(&*command, |(command, _)| command);
     node.kill();
-    shell(&node.dir, command);
+    run_script(&node.dir, command);
     assert_eq!(fs::metadata(&secret).expect("a file").mode() & 0o7777, 0o640);
     let warnings = |node: &Node| node.log_tail().matches("can read this file").count();
     assert_eq!(warnings(&node), 1);
@@ -165,9 +155,8 @@ fn a_node_with_little_address_space_starts_with_the_map_that_it_names() {
     // In KiB, as for small containers.
     for limit in [2_000_000, 3_145_728] {
         let (dir, port) = (tempfile::tempdir().expect("a folder"), free_port());
-        let program = env!("CARGO_BIN_EXE_mmapd");
         // The shell becomes the program.
-        let limited = format!("ulimit -v {limit} && exec {program} --port {port}");
+        let limited = format!("ulimit -v {limit} && exec mmapd --port {port}");
         let mut node = Node::new(1, port, dir.path(), &["-c", &limited]);
         node.program = "sh".into();
         node.spawn();
@@ -191,17 +180,14 @@ fn a_node_that_is_installed_as_the_manual_says_warns_of_no_file() {
     let manual = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(manual.join("deploy/README.md")).expect("a file");
     let installed = dir.path().join("etc").display().to_string();
-    let program = env!("CARGO_BIN_EXE_mmapd");
     let is_auth = |line: &&str| line.contains("install") && line.contains("/etc/mmapd/");
     let names = ["/etc/mmapd/tokens.toml", "/etc/mmapd/secret"];
     for name in names {
         let command = text.lines().filter(is_auth).find(|line| line.contains(name));
         let command = command.unwrap_or_else(|| panic!("nothing installs {name}"));
-        let command = command
-            .replace("/etc/mmapd", &installed)
-            .replace("-g mmapd", &format!("-g {SERVICE}"))
-            .replace("mmapd token", &format!("{program} token"));
-        shell(manual, &command);
+        let command =
+            command.replace("/etc/mmapd", &installed).replace("-g mmapd", &format!("-g {SERVICE}"));
+        run_script(manual, &command);
     }
     let [tokens, secret] = names.map(|name| name.replace("/etc/mmapd", &installed));
     let settings = format!("[auth]\ntokens = \"{tokens}\"\npeer_secret = \"{secret}\"\n");
@@ -219,7 +205,7 @@ fn roll_back_within_a_term() -> Option<Cluster> {
     cluster.settle();
     let next_term = cluster.nodes[0].number("term").expect("it runs") + 1;
     cluster.nodes.iter_mut().for_each(Node::kill);
-    shell(&dir, "mkdir old && cp -a node1 node2 old/");
+    run_script(&dir, "mkdir old && cp -a node1 node2 old/");
     cluster.start_all();
     write(&cluster.nodes[0], &["a", "b", "c", "d", "e", "f", "g", "h"]);
     cluster.settle();
@@ -228,7 +214,7 @@ fn roll_back_within_a_term() -> Option<Cluster> {
     }
     // Node 3 goes first, so that it takes part in no further election.
     cluster.nodes.iter_mut().rev().for_each(Node::kill);
-    shell(&dir, "rm -r node1 node2 && cp -a old/* .");
+    run_script(&dir, "rm -r node1 node2 && cp -a old/* .");
     cluster.nodes[..2].iter_mut().for_each(Node::spawn);
     cluster.nodes[..2].iter_mut().for_each(Node::wait_ready);
     write(&cluster.nodes[0], &["x", "y"]);
@@ -257,7 +243,7 @@ fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
         "mkdir kept && mv db.mmapd* log kept",
         "mmapd restore ../node3/saved --config node.toml",
     ] {
-        cluster.nodes.iter().for_each(|node| shell(&node.dir, command));
+        cluster.nodes.iter().for_each(|node| run_script(&node.dir, command));
     }
     cluster.start_all();
     assert_eq!(cluster.nodes[0].client().read("h").expect("an answer").text(), "1");
@@ -273,11 +259,11 @@ fn a_node_whose_volume_was_not_mounted_serves_its_data_once_it_is() {
     cluster.start_all();
     write(&cluster.nodes[0], &["a"]);
     cluster.settle();
-    let id = cluster_id(&cluster.nodes[0]);
+    let id = cluster.nodes[0].cluster_id();
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes.iter().for_each(|node| replace_list(node, ""));
     // The third one finds an empty folder, and nobody who could object.
-    shell(&dir, "mkdir volume wrong && mv node3/db.mmapd* node3/log volume/");
+    run_script(&dir, "mkdir volume wrong && mv node3/db.mmapd* node3/log volume/");
     cluster.nodes[2].start();
     cluster.nodes[..2].iter_mut().for_each(Node::spawn);
     waits(&cluster.nodes[2], "stop it and mount its volume");
@@ -287,9 +273,9 @@ fn a_node_whose_volume_was_not_mounted_serves_its_data_once_it_is() {
     assert_eq!(cluster.nodes[2].exit_code(), Some(78));
     let said = told(&cluster.nodes[2], "which cluster.id names; ", '\n');
     assert!(said.contains("names; mount its volume"), "{said}");
-    shell(&dir, "mv node3/db.mmapd* node3/log wrong/ && mv volume/* node3/");
+    run_script(&dir, "mv node3/db.mmapd* node3/log wrong/ && mv volume/* node3/");
     cluster.nodes[2].start();
-    assert_eq!(cluster_id(&cluster.nodes[2]), id);
+    assert_eq!(cluster.nodes[2].cluster_id(), id);
     assert_eq!(cluster.nodes[2].client().read("a").expect("an answer").text(), "1");
 }
 
@@ -302,14 +288,14 @@ fn a_single_node_that_lost_its_data_gets_it_from_a_backup_as_it_says() {
     write(node, &["a"]);
     let backup = node.client().get("/v1/backup").expect("an answer").body;
     fs::write(node.dir.join("saved"), backup).expect("a file");
-    replace_list(node, &format!("id = \"{}\"", cluster_id(node)));
+    replace_list(node, &format!("id = \"{}\"", node.cluster_id()));
     node.kill();
-    shell(&node.dir, "rm -r db.mmapd log");
+    run_script(&node.dir, "rm -r db.mmapd log");
     node.spawn();
     waits(node, "If this was the only node, remove cluster.id and restore a backup");
     node.kill();
     replace_list(node, "");
-    shell(&node.dir, "mmapd restore saved --config node.toml");
+    run_script(&node.dir, "mmapd restore saved --config node.toml");
     node.start();
     assert_eq!(node.client().read("a").expect("an answer").text(), "1");
 }
@@ -321,13 +307,13 @@ fn a_member_that_lost_its_data_joins_again_as_it_says() {
     cluster.settle();
     let dir = cluster.nodes[2].dir.clone();
     cluster.nodes[2].kill();
-    shell(&dir, "rm -r db.mmapd* log");
+    run_script(&dir, "rm -r db.mmapd* log");
     cluster.nodes[2].spawn();
     let said = waits(&cluster.nodes[2], "mount their volume");
     assert!(chapter(&said).contains("--majority-is-lost"));
     let endpoint = format!("http://{}", cluster.nodes[0].addr);
     let remove = command(&said, "mmapctl");
-    shell(&dir, &format!("export MMAPD_ENDPOINTS={endpoint}; {remove}"));
+    run_script(&dir, &format!("export MMAPD_ENDPOINTS={endpoint}; {remove}"));
     cluster.nodes[2].kill();
     // The settings still have the list.
     let replace = "replace cluster.peers with cluster.join";
@@ -346,9 +332,7 @@ fn a_member_that_lost_its_data_joins_again_as_it_says() {
 
 /// Runs `mmapctl` for a node, and returns what it says about its failure; `None`: it succeeded.
 fn failure(node: &Node, args: &[&str]) -> Option<String> {
-    let mut ctl = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    let done = ctl.args(["--endpoint", &format!("http://{}", node.addr)]).args(args).output();
-    let done = done.expect("mmapctl runs");
+    let done = mmapctl(node.addr).args(args).output().expect("mmapctl runs");
     (!done.status.success()).then(|| String::from_utf8_lossy(&done.stderr).into_owned())
 }
 
@@ -383,7 +367,7 @@ fn a_folder_that_the_service_may_not_make_is_made_as_it_says() {
     give(&node.dir);
     node.spawn();
     assert_eq!(node.exit_code(), Some(74));
-    shell(dir.path(), &told(&node, "install -d", '`'));
+    run_script(dir.path(), &told(&node, "install -d", '`'));
     node.start();
 }
 
@@ -417,7 +401,7 @@ fn a_node_that_root_starts_leaves_the_secret_to_the_service() {
     let mut of_root = Node::new(1, port, &dir.path().join("root"), &args);
     of_root.start();
     let command = told(&of_root, "chmod", '\n');
-    shell(&of_root.dir, command.split(" path=").next().expect("a command"));
+    run_script(&of_root.dir, command.split(" path=").next().expect("a command"));
     of_root.kill();
     assert_eq!(fs::metadata(&secret).expect("a file").mode() & 0o7777, 0o640);
     of_root.start();
@@ -460,8 +444,7 @@ fn named_in_runbook() -> Vec<String> {
 fn every_setting_that_the_runbook_says_to_raise_can_be_raised() {
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];
-    let mmapd = env!("CARGO_BIN_EXE_mmapd");
-    let output = Command::new(mmapd).arg("--print-config").output().expect("mmapd runs");
+    let output = isolated(MMAPD).arg("--print-config").output().expect("mmapd runs");
     let printed = String::from_utf8(output.stdout).expect("text");
     let (mut section, mut raised) = (String::new(), 0);
     let named = named_in_runbook();

@@ -1,13 +1,13 @@
 //! The cluster stores that clients must authenticate, whatever the files of one member say.
 
 use std::fs;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::accounts::{ask, begin, ok, set_file, set_secret, set_tokens};
 use crate::support::process::{Cluster, Node, wait, wait_for_newest_rules};
+use crate::support::programs::mmapd;
 
 const ADMIN: &str = "the-first-token-of-the-administrator";
 
@@ -126,9 +126,8 @@ fn a_backup_stays_readable_on_a_plain_node_with_a_warning() {
     original.start();
     ok(original, ADMIN, "PUT /v1/keys/a", json!(1));
     fs::write(copy.dir.join("backup"), ask(original, ADMIN, "GET /v1/backup").body).unwrap();
-    let mut restore = Command::new(&copy.program);
-    restore.args(["restore", "backup", "--config", "node.toml"]).current_dir(&copy.dir);
-    let output = restore.output().unwrap();
+    let output =
+        mmapd(&copy.dir).args(["restore", "backup", "--config", "node.toml"]).output().unwrap();
     let has_warning =
         String::from_utf8_lossy(&output.stderr).contains("every client has full access");
     assert!(output.status.success() && has_warning, "{output:?}");

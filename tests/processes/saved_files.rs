@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 
@@ -13,6 +12,7 @@ use serde_json::{Value as Json, json};
 
 use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, run};
 use crate::support::process::{Cluster, wait};
+use crate::support::programs::{code_and_text, mmapctl, mmapd};
 
 const SECRET: &str = "a-secret-of-this-test-that-ends-like_base64==";
 
@@ -57,11 +57,9 @@ fn write(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {
 fn ctl(cluster: &Cluster, args: &[&str], input: &str) -> (bool, String) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     write(&file, input);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    command.env_clear().arg(format!("--endpoint={}", cluster.nodes[0].addr)).args(args);
-    let output = command.stdin(file.reopen().expect("a file")).output().expect("it runs");
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.success(), said)
+    let input = file.reopen().expect("a file");
+    let (code, said) = code_and_text(mmapctl(cluster.nodes[0].addr).args(args).stdin(input));
+    (code == Some(0), said)
 }
 
 #[test]
@@ -147,9 +145,9 @@ fn s3_credentials() {
     let settings = format!("[backup]\nendpoint = 'http://{endpoint}'\ncredentials = 'keys'");
     write(dir.path().join("node.toml"), settings);
     let restore = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
+        let mut command = mmapd(&dir);
         command.args(["restore", "--config=node.toml", "--from=s3://bucket/archive"]);
-        let output = command.current_dir(&dir).env_clear().output().expect("it runs");
+        let output = command.output().expect("it runs");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let forms = variable_forms(&[

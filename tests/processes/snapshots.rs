@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use crate::database_disk::Mounted;
 use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, stays, wait};
+use crate::support::programs::isolated;
 use crate::support::timing::{no_pauses, quick_elections};
 
 /// Files so small that the log is soon compacted away.
@@ -111,7 +112,7 @@ impl Drop for Stalling<'_> {
 }
 
 fn run(program: &str, args: &[&dyn AsRef<OsStr>]) -> bool {
-    let mut command = Command::new(program);
+    let mut command = isolated(program);
     command.args(args.iter().map(|arg| arg.as_ref()));
     command.stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
@@ -158,11 +159,6 @@ fn a_snapshot_goes_on_after_the_disk_of_its_receiver_has_stalled() {
     second.kill();
 }
 
-fn has_alarm(node: &Node, name: &str) -> Option<bool> {
-    let status = node.status()?;
-    Some(status["alarms"].as_array()?.iter().any(|alarm| alarm == name))
-}
-
 #[test]
 fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
     let cluster = Cluster::start(1, TINY_LOG);
@@ -184,13 +180,13 @@ fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
         Node::new(2, port, &home, &[&args[..], &["--db", "db", "--log", "log"]].concat());
     second.spawn();
     wait("both sides raise an alarm", || {
-        let both = has_alarm(&second, "no-space")? && has_alarm(first, "snapshot-refused")?;
+        let both = second.has_alarm("no-space")? && first.has_alarm("snapshot-refused")?;
         both.then_some(())
     });
     assert_eq!(second.client().get("/readyz").expect("an answer").status, 503);
     mounted.resize(400 << 20);
     wait("the alarms end", || {
-        let any = has_alarm(&second, "no-space")? || has_alarm(first, "snapshot-refused")?;
+        let any = second.has_alarm("no-space")? || first.has_alarm("snapshot-refused")?;
         (!any).then_some(())
     });
     second.wait_ready();

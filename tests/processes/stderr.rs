@@ -2,11 +2,12 @@
 //! reports the lines that it has dropped.
 
 use std::io::{self, BufRead, BufReader, PipeReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::process::{Client, free_port, wait};
+use crate::support::programs::mmapd;
 
 /// A node that has dropped log lines, because nothing was read from the pipe.
 struct Muted {
@@ -21,10 +22,8 @@ impl Muted {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (stderr, pipe) = io::pipe().expect("a pipe");
         let port = free_port();
-        let child = Command::new(env!("CARGO_BIN_EXE_mmapd"))
+        let child = mmapd(&dir)
             .args(["--log-level", "trace", "--port", &port.to_string()])
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(pipe)
             .spawn()

@@ -21,6 +21,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 use support::process::{Cluster, Node, free_port, metric, wait};
+use support::programs::{MMAPD, isolated, mmapctl, mmapd};
 use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
@@ -38,9 +39,9 @@ fn recorded() -> PathBuf {
 /// backup is from a held node of 0.4.0.
 pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
     fs::create_dir_all(dir).expect("a directory");
-    let mut restore = Command::new(today());
+    let mut restore = mmapd(dir);
     restore.arg("restore").arg(recorded().join("feature-version-6.backup"));
-    let output = restore.args(args).current_dir(dir).output().expect("mmapd runs");
+    let output = restore.args(args).output().expect("mmapd runs");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -153,8 +154,8 @@ fn a_backup_of_the_released_version_becomes_a_cluster() {
         &dir.path().join("new"),
         &[&["--port", &port_text][..], &files].concat(),
     );
-    let mut restore = Command::new(&node.program);
-    restore.args(["restore", "../exports/online.backup"]).args(files).current_dir(&node.dir);
+    let mut restore = mmapd(&node.dir);
+    restore.args(["restore", "../exports/online.backup"]).args(files);
     let output = restore.output().expect("mmapd runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     node.start();
@@ -234,7 +235,7 @@ impl Release {
     fn binary(self) -> PathBuf {
         let directory = std::env::var_os("MMAPD_RELEASED").expect("MMAPD_RELEASED is set");
         let binary = PathBuf::from(directory).join(self.version).join("mmapd");
-        let output = Command::new(&binary).arg("--version").output().expect("the release is built");
+        let output = isolated(&binary).arg("--version").output().expect("the release is built");
         assert!(String::from_utf8_lossy(&output.stdout).contains(self.version), "{output:?}");
         binary
     }
@@ -264,7 +265,7 @@ fn with_releases(test: fn(Release)) {
 }
 
 fn today() -> PathBuf {
-    env!("CARGO_BIN_EXE_mmapd").into()
+    MMAPD.into()
 }
 
 /// Ends a node as for maintenance and starts it with this program.
@@ -282,13 +283,8 @@ fn of_released(release: Release, size: u64, tuning: &str) -> Cluster {
     cluster
 }
 
-fn mmapctl(cluster: &Cluster, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    for node in &cluster.nodes {
-        command.args(["--endpoint", &format!("http://{}", node.addr)]);
-    }
-    command.args(args).stdin(Stdio::null());
-    command
+fn ctl(cluster: &Cluster) -> Command {
+    mmapctl(cluster.nodes.iter().map(|node| node.addr.to_string()).collect::<Vec<_>>().join(","))
 }
 
 /// `mmapctl torture` beside what a test does; ends with its verdict.
@@ -296,7 +292,8 @@ struct Torture(Option<Child>);
 
 impl Torture {
     fn start(cluster: &Cluster) -> Self {
-        let mut command = mmapctl(cluster, &["torture", "--duration", "600"]);
+        let mut command = ctl(cluster);
+        command.args(["torture", "--duration", "600"]);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         Self(Some(child.expect("mmapctl starts")))
     }
@@ -322,7 +319,7 @@ impl Drop for Torture {
 
 /// What `mmapctl cluster upgrade` says.
 fn upgrade(cluster: &Cluster) -> Json {
-    let output = mmapctl(cluster, &["--output", "json", "cluster", "upgrade"]).output();
+    let output = ctl(cluster).args(["--output", "json", "cluster", "upgrade"]).output();
     serde_json::from_slice(&output.expect("mmapctl runs").stdout).unwrap_or_default()
 }
 
@@ -443,7 +440,7 @@ fn the_health_of_members_of_an_older_release_is_unknown() {
     let mut cluster = of_released(release, 3, "");
     restart(&mut cluster.nodes[0], today());
     let health = wait("a result with the leader", || {
-        let output = mmapctl(&cluster, &["health", "-o", "json"]).output().expect("mmapctl runs");
+        let output = ctl(&cluster).args(["health", "-o", "json"]).output().expect("mmapctl runs");
         assert_eq!(output.status.code(), Some(1));
         let health: Json = serde_json::from_slice(&output.stdout).expect("JSON");
         (health["tolerates"] == 1 && health["verdict"] == "unknown").then_some(health)
@@ -498,7 +495,7 @@ fn hold(node: &mut Node, is_held: bool) {
 }
 
 fn finalize(cluster: &Cluster) -> Output {
-    mmapctl(cluster, &["cluster", "upgrade", "--finalize"]).output().expect("mmapctl runs")
+    ctl(cluster).args(["cluster", "upgrade", "--finalize"]).output().expect("mmapctl runs")
 }
 
 #[test]
@@ -513,7 +510,7 @@ fn a_new_member_holds_the_feature_version_of_its_cluster() {
         let all = cluster.nodes[0].client().get("/v1/cluster").ok()?.json();
         (all["members"][1]["knows_rules"] == 6).then_some(())
     });
-    let output = mmapctl(&cluster, &["cluster", "upgrade"]).output().expect("mmapctl runs");
+    let output = ctl(&cluster).args(["cluster", "upgrade"]).output().expect("mmapctl runs");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("feature version 6: the upgrade is held"), "{text}");
     assert!(text.contains(&format!("activates version {NEWEST}")), "{text}");
@@ -622,7 +619,7 @@ fn roll_back_and_finalize(release: Release) {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("b"), client.get("/v1/backup").expect("a backup").body)
         .expect("a file");
-    let mut restore = Command::new(release.binary());
+    let mut restore = isolated(release.binary());
     restore.current_dir(&dir).args(["restore", "b", "--db", "db", "--log", "log"]);
     assert!(restore.status().expect("it runs").success());
 
@@ -655,7 +652,7 @@ fn continue_archive(release: Release) {
     let mut revisions = vec![it.archived(it.put("k", "released"))];
     let release_restores = |it: &Fixture| {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut restore = Command::new(release.binary());
+        let mut restore = isolated(release.binary());
         restore
             .current_dir(&dir)
             .args(["restore", "--from", &it.url, "--db", "db", "--log", "log"]);
@@ -700,7 +697,7 @@ fn upgrade_with_a_node_down(release: Release) {
     for node in 0..4 {
         restart(&mut cluster.nodes[node], today());
     }
-    mmapctl(&cluster, &["leader", "--transfer", "1"]).output().expect("mmapctl runs");
+    ctl(&cluster).args(["leader", "--transfer", "1"]).output().expect("mmapctl runs");
     wait("an upgraded node leads, and has heard of all", || {
         let all = cluster.nodes[0].client().get("/v1/cluster").ok()?.json();
         let known = all["members"].as_array()?.iter().map(|it| it["knows_rules"].as_u64());
@@ -790,7 +787,7 @@ fn snapshots_in_a_mixed_cluster(release: Release) {
         restart(&mut cluster.nodes[node], today());
     }
     let to_upgraded = |cluster: &Cluster| {
-        mmapctl(cluster, &["leader", "--transfer", "1"]).output().expect("mmapctl runs");
+        ctl(cluster).args(["leader", "--transfer", "1"]).output().expect("mmapctl runs");
         (cluster.leader_now(0)?.0 == 0).then_some(())
     };
     wait("an upgraded node leads", || to_upgraded(&cluster));

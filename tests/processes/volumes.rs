@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -15,6 +14,7 @@ use crate::automatic::Pods;
 use crate::faults::{Undo, bind};
 use crate::skip::require;
 use crate::support::process::{Node, metric, wait};
+use crate::support::programs::mmapctl;
 
 /// Every file below `dir`, with its bytes.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -172,10 +172,8 @@ fn cluster_without_files_uploads_its_last_writes_and_serves_a_backup_without_a_q
     });
 
     it.cluster.nodes[1..].iter_mut().for_each(Node::kill);
-    let saved = Command::new(env!("CARGO_BIN_EXE_mmapctl"))
-        .env_clear()
+    let saved = mmapctl(it.node().addr)
         .current_dir(&it.dir)
-        .arg(format!("--endpoint=http://{}", it.node().addr))
         .args(["backup", "--stale", "rescue.backup"])
         .output()
         .unwrap();

@@ -21,12 +21,6 @@ use state::{Command, Content, Keep, KeyRange, Lifetime, Op, Txn};
 use support::http::Server;
 use support::process::{Client, Cluster, Node, Reply, metric, pause, wait};
 
-/// The revision of a write that has to succeed.
-fn put(client: &mut Client, key: &str, value: impl AsRef<[u8]>) -> u64 {
-    let reply = client.put(key, value).expect("an answer");
-    acknowledged(&reply).unwrap_or_else(|| panic!("{}: {}", reply.status, reply.text()))
-}
-
 fn acknowledged(reply: &Reply) -> Option<u64> {
     matches!(reply.status, 200 | 201).then(|| reply.json()["revision"].as_u64()).flatten()
 }
@@ -41,7 +35,7 @@ fn it_begins_with_what_is_acknowledged_from_now_on() {
     let cluster = Cluster::start(1, "");
     let addr = cluster.nodes[0].addr;
     let mut client = cluster.nodes[0].client();
-    let before = put(&mut client, "a/1", "before");
+    let before = client.write("a/1", "before");
     let mut all = watch(addr, "", None);
     let mut some = watch(addr, "prefix=a/&key=b&key=c&prefix=a", None);
     let mut past = watch(addr, &format!("from_revision={before}"), None);
@@ -51,9 +45,9 @@ fn it_begins_with_what_is_acknowledged_from_now_on() {
         assert_eq!((first.event.as_str(), first.id), ("progress", Some(at)));
         assert_eq!(first.data, serde_json::json!({ "revision": at }));
     }
-    let two = put(&mut client, "a/2", "x");
-    let other = put(&mut client, "other", "x");
-    let three = put(&mut client, "b", "x");
+    let two = client.write("a/2", "x");
+    let other = client.write("other", "x");
+    let three = client.write("b", "x");
     assert_eq!(client.delete("b").expect("an answer").status, 200);
     assert_eq!(revisions(&past.change()), [before]);
     for stream in [&mut all, &mut past] {
@@ -139,7 +133,7 @@ fn silence_is_progress() {
     let mut client = cluster.nodes[0].client();
     let mut stream = watch(cluster.nodes[0].addr, "key=never", None);
     for _ in 0..3 {
-        let revision = put(&mut client, "other", "x");
+        let revision = client.write("other", "x");
         let mut before = 0;
         loop {
             let message = stream.message();
@@ -159,7 +153,7 @@ fn silence_is_progress() {
 fn a_browser_that_watches_during_an_election_is_told_to_come_again() {
     let mut cluster = Cluster::new(3, "");
     cluster.start_all();
-    put(&mut cluster.nodes[0].client(), "a", "1");
+    cluster.nodes[0].client().write("a", "1");
     cluster.settle();
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
@@ -186,7 +180,7 @@ fn a_node_that_stops_says_so_and_another_one_goes_on() {
     for leaves in [leader, (leader + 1) % 3] {
         let stays = (leaves + 1) % 3;
         let mut stream = watch(addrs[leaves], "prefix=a", None);
-        let first = put(&mut client, "a", "1");
+        let first = client.write("a", "1");
         assert_eq!(revisions(&stream.change()), [first]);
         cluster.nodes[leaves].signal(Signal::TERM);
         let end = stream.news();
@@ -220,7 +214,7 @@ fn there_is_a_limit() {
     drop(one);
     wait("its place is free", || (metric(addr, "mmapd_watch_streams") == Some(1.0)).then_some(()));
     drop(watch(addr, "", None));
-    let revision = put(&mut cluster.nodes[0].client(), "a", "x");
+    let revision = cluster.nodes[0].client().write("a", "x");
     assert_eq!(revisions(&two.change()), [revision]);
     assert!(metric(addr, "mmapd_watch_events_total") >= Some(1.0));
 }
@@ -239,7 +233,7 @@ fn what_was_trimmed_is_gone_and_the_rest_is_whole() {
     let cluster = Cluster::start(1, SHORT_HISTORY);
     let addr = cluster.nodes[0].addr;
     let mut client = cluster.nodes[0].client();
-    let all: Vec<u64> = (0..200).map(|n| put(&mut client, &format!("k{}", n % 7), "x")).collect();
+    let all: Vec<u64> = (0..200).map(|n| client.write(&format!("k{}", n % 7), "x")).collect();
     let oldest = wait("the history is trimmed", || {
         let refused = open(addr, "", Some(last_trimmed(&all))).expect("an answer").err()?;
         assert_eq!((refused.status, refused.problem["code"].as_str()), (410, Some("compacted")));
@@ -257,7 +251,7 @@ fn what_was_trimmed_is_gone_and_the_rest_is_whole() {
 /// Writes more than the buffers of the kernel on both sides take, and tells `written` of each revision.
 fn flood(client: &mut Client, mut written: impl FnMut(u64)) -> Vec<u64> {
     let value = vec![b'x'; 1 << 20];
-    let all = (0..80).map(|n| put(client, &format!("big/{}", n % 3), &value));
+    let all = (0..80).map(|n| client.write(&format!("big/{}", n % 3), &value));
     all.inspect(|revision| written(*revision)).collect()
 }
 
@@ -317,7 +311,7 @@ fn watch_has_no_gap_after_a_snapshot() {
     let sleeper = &cluster.nodes[(leader + 1) % 3];
     let mut stream = watch(sleeper.addr, "prefix=a", None);
     let mut client = cluster.nodes[leader].client();
-    let mut written = vec![put(&mut client, "a", "first")];
+    let mut written = vec![client.write("a", "first")];
     assert_eq!(revisions(&stream.change()), written);
     written.clear();
     let first_log_index = || cluster.nodes[leader].number("first_log_index");
@@ -326,8 +320,8 @@ fn watch_has_no_gap_after_a_snapshot() {
     let value = "x".repeat(8 << 10);
     wait("the log it needs is gone", || {
         for n in 0..50 {
-            written.push(put(&mut client, &format!("a{n}"), &value));
-            put(&mut client, "other", &value);
+            written.push(client.write(&format!("a{n}"), &value));
+            client.write("other", &value);
         }
         // The first entries wait for it in its socket.
         (first_log_index()? > applied + 100).then_some(())
@@ -336,7 +330,7 @@ fn watch_has_no_gap_after_a_snapshot() {
     let seen: Vec<u64> = written.iter().flat_map(|_| revisions(&stream.change())).collect();
     assert_eq!(seen, written);
     assert!(metric(sleeper.addr, "mmapd_raft_snapshots_received_total") >= Some(1.0));
-    let last = put(&mut client, "a", "last");
+    let last = client.write("a", "last");
     assert_eq!(revisions(&stream.change()), [last]);
 }
 

@@ -94,6 +94,14 @@ impl Client {
         self.ask("PUT", &format!("/v1/keys/{key}"), &[], value.as_ref())
     }
 
+    /// A `PUT` that must succeed. Returns its revision.
+    #[track_caller]
+    pub(crate) fn write(&mut self, key: &str, value: impl AsRef<[u8]>) -> u64 {
+        let reply = self.put(key, value).expect("a response");
+        assert!(matches!(reply.status, 200 | 201), "{}: {}", reply.status, reply.text());
+        reply.json()["revision"].as_u64().expect("a revision")
+    }
+
     /// `GET /v1/keys/{key}`.
     pub(crate) fn read(&mut self, key: &str) -> Result<Reply, Silence> {
         self.get(&format!("/v1/keys/{key}"))

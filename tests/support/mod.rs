@@ -6,5 +6,6 @@ pub(crate) mod http;
 pub(crate) mod jwt;
 mod pauses;
 pub(crate) mod process;
+pub(crate) mod programs;
 pub(crate) mod proxy;
 pub(crate) mod timing;

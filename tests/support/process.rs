@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -24,9 +24,8 @@ use socket2::{Domain, Socket, Type};
 
 pub(crate) use super::client::*;
 use super::pauses::Pauser;
+use super::programs::{MMAPD, isolated};
 use super::timing::{DEADLINE, Timing, default_timeouts, if_within};
-
-const MMAPD: &str = env!("CARGO_BIN_EXE_mmapd");
 
 /// Polls until `ask` answers; panics with `what` after [`DEADLINE`].
 pub(crate) fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
@@ -203,12 +202,10 @@ impl Node {
             File::options().create(true).append(true).open(path).expect("a log file")
         };
         let words = self.command_line();
-        let child = Command::new(&words[0])
+        let child = isolated(&words[0])
             .args(&words[1..])
             .current_dir(&self.dir)
-            .env_remove("PORT")
             .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
             .stdout(log())
             .stderr(log())
             .spawn()
@@ -363,6 +360,15 @@ impl Node {
     /// One number of `/v1/status`.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.status()?.get(name)?.as_u64()
+    }
+
+    pub(crate) fn cluster_id(&self) -> String {
+        self.status().expect("a status")["cluster_id"].as_str().expect("an ID").to_owned()
+    }
+
+    /// Whether `/v1/status` lists this alarm, if the node responds.
+    pub(crate) fn has_alarm(&self, name: &str) -> Option<bool> {
+        Some(self.status()?["alarms"].as_array()?.iter().any(|alarm| alarm == name))
     }
 
     /// How many checkpoints this process has finished.

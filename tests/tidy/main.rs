@@ -315,6 +315,26 @@ fn log_lines_of_all_crates_have_targets_below_mmapd() {
 }
 
 #[test]
+fn tests_start_programs_without_inherited_variables() {
+    const HELPERS: &str = "tests/support/programs.rs";
+    let starts_program = |line: &str| {
+        let mut words = line.split(|c: char| !c.is_alphanumeric() && !":_".contains(c));
+        words.any(|word| {
+            word == "Command::new"
+                || word.ends_with("::Command::new")
+                || word.starts_with("CARGO_BIN_EXE_")
+        })
+    };
+    let mut complaints = Vec::new();
+    for source in sources("tests").iter().filter(|it| ![HELPERS, file!()].contains(&&*it.path)) {
+        for (number, _) in (1..).zip(source.text.lines()).filter(|(_, line)| starts_program(line)) {
+            complaints.push(format!("{}:{number}: start it with {HELPERS}", source.path));
+        }
+    }
+    tidy(&complaints);
+}
+
+#[test]
 fn scripts_say_what_they_show() {
     let mut complaints = Vec::new();
     for path in files("tests", ".txt") {

@@ -11,11 +11,12 @@ use tokio::process::Command;
 use super::{refused, run};
 use crate::auth::guarded;
 use crate::support::process::Cluster;
+use crate::support::programs::mmapctl;
 use crate::tls::{Authority, secure, write};
 
-fn mmapctl(url: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    command.env_clear().env("MMAPD_ENDPOINTS", url).args(args).kill_on_drop(true);
+fn async_mmapctl(url: &str, args: &[&str]) -> Command {
+    let mut command = Command::from(mmapctl(url));
+    command.args(args).kill_on_drop(true);
     command
 }
 
@@ -61,7 +62,7 @@ fn mmapctl_prefers_the_token_to_its_file_and_reloads_the_file() -> Result<(), Er
     let file = dir.path().join("token");
     run(async {
         let url = format!("http://{}", server.address);
-        let mut whoami = mmapctl(&url, &["whoami"]);
+        let mut whoami = async_mmapctl(&url, &["whoami"]);
         let missing = whoami.env("MMAPD_TOKEN_FILE", "pasted").output().await.expect("mmapctl");
         let message = String::from_utf8_lossy(&missing.stderr);
         assert_eq!(missing.status.code(), Some(2));
@@ -80,7 +81,7 @@ fn mmapctl_prefers_the_token_to_its_file_and_reloads_the_file() -> Result<(), Er
         fs::write(&file, "worker-token\n").expect("a file");
         let script = ": >token; read never";
         let args = ["lock", "run", "jobs/a", "--ttl", "4s", "--", "/bin/sh", "-c", script];
-        let mut job = mmapctl(&url, &args);
+        let mut job = async_mmapctl(&url, &args);
         job.current_dir(&dir).env("MMAPD_TOKEN_FILE", "token");
         let mut job = job.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("mmapctl");
         let mut messages = BufReader::new(job.stderr.take().expect("a pipe")).lines();
@@ -108,7 +109,8 @@ fn new_ca_and_certificate_files_are_used_by_the_client_and_mmapctl() -> Result<(
     let client = client.certificate_files(file("cert.pem"), file("key.pem"))?.build()?;
     run(async {
         let before = (client.put("key", "first").await?.revision - 1).to_string();
-        let mut watch = mmapctl(&url, &["watch", "--after", &before, "-oraw", "--timeout=50s"]);
+        let mut watch =
+            async_mmapctl(&url, &["watch", "--after", &before, "-oraw", "--timeout=50s"]);
         watch.args(["--cacert=ca.pem", "--cert=cert.pem", "--cert-key=key.pem"]).current_dir(&dir);
         let mut watch =
             watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("mmapctl");

@@ -1,11 +1,10 @@
 //! Another cluster appears at a client's address.
 
-use std::process::Command;
-
 use client::{Client, Cmp, Compare, Error, If, LockOptions, Op};
 
 use super::{HOUR, refused, run, seconds};
 use crate::support::process::{Node, free_port};
+use crate::support::programs::mmapd;
 use crate::support::proxy::{Backend, Proxy};
 
 fn node(dir: &tempfile::TempDir, name: &str) -> (Node, Client) {
@@ -89,9 +88,7 @@ fn client_follows_a_restore_and_does_not_return_to_the_predecessor() -> Result<(
     old.client().put("key", "saved").expect("a response");
     let backup = old.client().get("/v1/backup").expect("a backup").body;
     std::fs::write(new.dir.join("backup"), backup).expect("a file");
-    let mut restore = Command::new(env!("CARGO_BIN_EXE_mmapd"));
-    let restored =
-        restore.current_dir(&new.dir).args(["restore", "backup"]).output().expect("mmapd");
+    let restored = mmapd(&new.dir).args(["restore", "backup"]).output().expect("mmapd");
     assert!(restored.status.success(), "{restored:?}");
     new.start();
     run(async {

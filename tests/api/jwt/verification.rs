@@ -1,7 +1,6 @@
 //! The mistakes of verifiers in RFC 8725, by section, and the forms that real issuers use.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::{Value, json};
 use settings::Config;
@@ -10,6 +9,7 @@ use testing::jwt::{SIGNERS, base64url, signing_input};
 use super::{assert_accepted, assert_rejected, with_binding};
 use crate::support::http::Server;
 use crate::support::jwt::{ISS, Issuer, claims, key_set, now, token};
+use crate::support::programs::isolated;
 
 fn input_with(header: Value) -> String {
     signing_input(&header, &claims(json!({})))
@@ -133,7 +133,7 @@ fn only_valid_keys_of_the_named_issuer_count() {
 fn an_rsa_key_is_no_hmac_secret_and_weak_keys_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let openssl = |arguments: &[&str]| {
-        let output = Command::new("openssl").args(arguments).current_dir(&dir).output().unwrap();
+        let output = isolated("openssl").args(arguments).current_dir(&dir).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         output.stdout
     };

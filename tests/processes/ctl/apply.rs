@@ -4,13 +4,14 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::json;
 
 use super::support::process::Cluster;
 use super::{Ctl, FAILURE, PRECONDITION, USAGE, text};
 use crate::archive::has;
+use crate::support::programs::isolated;
 
 pub(super) fn write(dir: &Path, path: &str, content: impl AsRef<[u8]>) {
     let path = dir.join(path);
@@ -117,7 +118,7 @@ fn a_bad_directory_changes_nothing() {
         refused(cause);
         fs::remove_file(&odd).expect("a link");
     }
-    assert!(Command::new("mkfifo").arg(&odd).status().expect("coreutils").success());
+    assert!(isolated("mkfifo").arg(&odd).status().expect("coreutils").success());
     refused("odd: not a regular file");
     fs::remove_file(&odd).expect("a FIFO");
     write(dir, "odd", "x".repeat(2000));

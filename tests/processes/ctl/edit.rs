@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use super::support::process::Cluster;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::archive::has;
+use crate::support::programs::MMAPCTL;
 
 struct Edited {
     code: Option<i32>,
@@ -20,7 +21,7 @@ fn edit(ctl: &Ctl, key: &str, script: &str) -> Edited {
     let dir = tempfile::Builder::new().prefix("with space").tempdir().expect("a directory");
     let mut command = ctl.command(&["edit", key, "--timeout=20s"]);
     command.env("EDITOR", "sh -c \"$SCRIPT\" editor").env("SCRIPT", script);
-    command.env("CTL", env!("CARGO_BIN_EXE_mmapctl")).env("TMPDIR", dir.path());
+    command.env("CTL", MMAPCTL).env("TMPDIR", dir.path());
     // A script may signal its process group, as a terminal does.
     let output = command.process_group(0).output().expect("mmapctl runs");
     let said = text(&output.stdout) + &text(&output.stderr);

@@ -10,14 +10,13 @@ use serde_json::json;
 use super::support::process::{Cluster, wait, whole_machine};
 use super::terminal::on_terminal;
 use super::{Ctl, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
+use crate::support::programs::{MMAPCTL, MMAPD, isolated};
 
-const PROGRAMS: [&str; 2] = [env!("CARGO_BIN_EXE_mmapctl"), env!("CARGO_BIN_EXE_mmapd")];
+const PROGRAMS: [&str; 2] = [MMAPCTL, MMAPD];
 
 fn command(program: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(program);
-    command.args(args).env_remove("MMAPD_ENDPOINTS").env_remove("MMAPD_TOKEN");
-    command.env("XDG_CONFIG_HOME", "/nonexistent");
-    command.stdin(Stdio::null());
+    let mut command = isolated(program);
+    command.args(args);
     command
 }
 

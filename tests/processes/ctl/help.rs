@@ -1,21 +1,20 @@
 //! The form of `--help`, for every command of both programs.
 
-use std::process::Command;
-
 use settings::etcd::Options;
 
 use super::{USAGE, text};
+use crate::support::programs::{MMAPCTL, MMAPD, isolated};
 
 /// Each program's name, binary and parser.
 fn programs() -> [(&'static str, &'static str, clap::Command); 2] {
     [
-        ("mmapd", env!("CARGO_BIN_EXE_mmapd"), mmapd::cli::all_commands()),
-        ("mmapctl", env!("CARGO_BIN_EXE_mmapctl"), mmapd::cli::mmapctl::parser()),
+        ("mmapd", MMAPD, mmapd::cli::all_commands()),
+        ("mmapctl", MMAPCTL, mmapd::cli::mmapctl::parser()),
     ]
 }
 
 fn says(binary: &str, args: &[&str]) -> String {
-    let output = Command::new(binary).args(args).env_clear().output().expect("it runs");
+    let output = isolated(binary).args(args).output().expect("it runs");
     assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
     text(&output.stdout)
 }
@@ -118,7 +117,7 @@ fn short_pages_list_few_commands_and_name_the_option_for_the_rest() {
     assert_eq!(commands_in(&help).len(), 20, "{help}");
     assert!(help.contains("--endpoint") && help.contains("'mmapctl --help'"), "{help}");
     assert!(help.lines().count() <= 45, "{help}");
-    let incomplete = Command::new(mmapctl).env_clear().output().expect("it runs");
+    let incomplete = isolated(mmapctl).output().expect("it runs");
     assert_eq!((incomplete.status.code(), text(&incomplete.stderr)), (USAGE, help));
 }
 
@@ -132,14 +131,14 @@ fn all_ways_to_ask_for_help_show_the_same_page() {
                 assert_eq!(says(binary, &[&["help"], path].concat()), page);
             }
         }
-        let incomplete = Command::new(binary).arg("role").env_clear().output().expect("it runs");
+        let incomplete = isolated(binary).arg("role").output().expect("it runs");
         assert_eq!(incomplete.status.code(), USAGE);
         assert_eq!(text(&incomplete.stderr), says(binary, &["role", "--help"]));
     }
-    let help = says(env!("CARGO_BIN_EXE_mmapctl"), &["--help"]);
+    let help = says(MMAPCTL, &["--help"]);
     assert!(help.contains("\n  Keys\n    get ") && help.contains("[env: MMAPD_CACERT]"), "{help}");
-    let help = says(env!("CARGO_BIN_EXE_mmapd"), &["help", "etcd"]);
-    assert_eq!(says(env!("CARGO_BIN_EXE_mmapd"), &["etcd", "--help"]), help);
+    let help = says(MMAPD, &["help", "etcd"]);
+    assert_eq!(says(MMAPD, &["etcd", "--help"]), help);
     for part in ["--initial-cluster-token", "[default: etcd-cluster]", "--proxy", "--pre-vote"] {
         assert!(help.contains(part), "{part}: {help}");
     }

@@ -8,6 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, UNAVAILABLE, USAGE, nobody, text};
+use crate::support::programs::{MMAPD, isolated};
 use crate::support::timing::no_pauses;
 
 /// The output with this variable set.
@@ -147,10 +148,7 @@ fn variables_are_read_as_they_are_meant() {
 fn a_token_may_have_a_byte_order_mark() {
     let dir = tempfile::tempdir().expect("a folder");
     let tokens = dir.path().join("tokens.toml");
-    let made = std::process::Command::new(env!("CARGO_BIN_EXE_mmapd"))
-        .args(["token", "--role", "all"])
-        .output()
-        .expect("mmapd runs");
+    let made = isolated(MMAPD).args(["token", "--role", "all"]).output().expect("mmapd runs");
     let made = text(&made.stdout);
     let token = made.lines().find(|line| line.starts_with("mmapd_")).expect("a token");
     let entry = &made[made.find("[[tokens]]").expect("an entry")..];

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
@@ -13,6 +13,7 @@ use super::support::timing::no_pauses;
 use super::terminal::terminal_command;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, UNAVAILABLE, USAGE};
 use super::{ended, let_children_receive_sighup, runs, text, under_lock};
+use crate::support::programs::{MMAPCTL, isolated};
 
 /// A worker below a shell. It survives signals, until its file `pid` is deleted.
 const WORKER: &str = r#"echo $PPID >supervisor; echo $$ >shell; trap : USR1; sh -c '
@@ -46,7 +47,7 @@ pub(super) fn is_running(dir: &Path, file: &str) -> bool {
 
 /// Returns a function that starts a daily job, in a zone where midnight is far away.
 fn scheduler(ctl: &Ctl) -> impl Fn(&[&str], &str) -> Child {
-    let hour = text(&Command::new("date").args(["-u", "+%H"]).output().expect("date").stdout);
+    let hour = text(&isolated("date").args(["-u", "+%H"]).output().expect("date").stdout);
     let zone = format!("NOON{}", hour.trim().parse::<i32>().expect("an hour") - 12);
     move |options, script| {
         let mut command = ctl.command(&["lock", "run", "jobs", "--once-per=1d", "--ttl=1h"]);
@@ -260,14 +261,8 @@ fn the_dynamic_loader_can_start_mmapctl() {
     let (_cluster, ctl, _dir) = setup();
     let maps = fs::read_to_string("/proc/self/maps").expect("Linux");
     let loader = maps.split_whitespace().find(|it| it.contains("/ld-")).expect("a loader");
-    let mut command = Command::new(loader);
-    command.args([
-        "--library-path",
-        "",
-        env!("CARGO_BIN_EXE_mmapctl"),
-        "--endpoint",
-        &ctl.endpoints[0],
-    ]);
+    let mut command = isolated(loader);
+    command.args(["--library-path", "", MMAPCTL, "--endpoint", &ctl.endpoints[0]]);
     command.args(["lock", "run", "jobs", "--", "printf", "[%s]", "a", ""]);
     let output = command.output().expect("it runs");
     assert_eq!(text(&output.stdout), "[a][]", "{output:?}");

@@ -1,8 +1,7 @@
 //! `mmapctl revert`, `diff`, `cp` and `mv`, and reads with `--at`.
 
 use std::io::Read;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use credentials::auth::Hash;
 use serde_json::{Value as Json, json};
@@ -10,6 +9,7 @@ use serde_json::{Value as Json, json};
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, now};
+use crate::support::programs::{isolated, mmapd};
 
 fn totals(summary: &Json) -> Json {
     json!([summary["creates"], summary["overwrites"], summary["deletes"]])
@@ -125,10 +125,9 @@ fn a_future_time_selects_the_latest_state_of_an_archive() {
     for (command, result) in
         [("revert a", "1 overwritten"), ("backups verify", "1 key"), ("restore --dir new", "1 key")]
     {
-        let output = Command::new(env!("CARGO_BIN_EXE_mmapd"))
+        let output = mmapd(&dir)
             .args(command.split(' ').chain(["--from", &it.url, "--at=9999-12-31"]))
             .env("MMAPD_ENDPOINTS", Ctl::of(&it.cluster).endpoints.join(","))
-            .current_dir(&dir)
             .output()
             .expect("it runs");
         assert!(output.status.success(), "{output:?}");
@@ -268,8 +267,6 @@ fn a_short_history_gives_the_command_that_reads_the_archive() {
     let compacted = it.node().client().ask("DELETE", &compact, &bearer, b"");
     assert_eq!(compacted.expect("a response").status, 200);
 
-    let programs = Path::new(env!("CARGO_BIN_EXE_mmapctl")).parent().expect("a directory");
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("text"));
     let revision = format!("--revision={}", good["revision"]);
     let at = format!("--at={time}");
     for (token, point) in [("ops", &at), ("ops", &revision), ("app", &revision)] {
@@ -284,8 +281,8 @@ fn a_short_history_gives_the_command_that_reads_the_archive() {
             has(&why, "no observe permission");
             command = command.replace("--from URL", &format!("--from {} --identity FILE", it.url));
         }
-        let mut shell = Command::new("bash");
-        shell.current_dir(dir.path()).env_clear().env("PATH", &path).args(["-c", &command]);
+        let mut shell = isolated("bash");
+        shell.current_dir(dir.path()).args(["-c", &command]);
         let output = shell.output().expect("a shell");
         assert!(output.status.success(), "{command}: {output:?}");
         assert_eq!(ctl.says(&["--token", &secret, "get", "--", key]), "good");

@@ -1,12 +1,13 @@
 //! Slips get a warning or a hint, while exit codes and piped output stay as they are.
 
 use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use super::support::process::{Cluster, Node, wait};
 use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::accounts::set_tokens;
+use crate::support::programs::{MMAPCTL, MMAPD, isolated};
 
 const SUCCESS: Option<i32> = Some(0);
 
@@ -19,8 +20,8 @@ fn an_ignored_variable_is_named_unless_the_cluster_was_selected() {
     let cluster = Cluster::start(1, "");
     let (ctl, home) = (Ctl::of(&cluster), tempfile::tempdir().unwrap());
     let stderr = |line: &str, variables: &[(&str, &str)]| {
-        let mut command = ctl.command(&words(line));
-        command.env_clear().env("HOME", home.path()).envs(variables.iter().copied());
+        let mut command = isolated(MMAPCTL);
+        command.args(words(line)).env("HOME", home.path()).envs(variables.iter().copied());
         let done = command.output().unwrap();
         assert!(done.status.success(), "{line}: {}", text(&done.stderr));
         text(&done.stderr)
@@ -107,7 +108,7 @@ fn habits_from_other_servers_get_a_hint() {
         ("--dir a", "--db DIR/db.mmapd --log DIR/log"),
         ("--data-dir=a", "--config DIR/mmapd.toml"),
     ] {
-        let done = Command::new(env!("CARGO_BIN_EXE_mmapd")).args(words(line)).output().unwrap();
+        let done = isolated(MMAPD).args(words(line)).output().unwrap();
         let why = text(&done.stderr);
         assert!(done.status.code() == USAGE && why.contains(hint), "{line}: {why}");
     }

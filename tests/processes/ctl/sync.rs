@@ -13,6 +13,7 @@ use super::apply::write;
 use super::support::process::{Cluster, metric, wait};
 use super::{Ctl, FAILURE, USAGE, text};
 use crate::archive::has;
+use crate::support::programs::isolated;
 
 /// A working directory, in which `out` mirrors the prefix `app/`.
 struct Site {
@@ -69,14 +70,9 @@ impl Site {
 
     fn sync_after(&self, setup: &str) -> Command {
         let sync = self.ctl.command(&["sync", "app", "out"]);
-        let mut shell = Command::new("sh");
+        let mut shell = isolated("sh");
         shell.arg("-c").arg(format!("{setup}; exec \"$0\" \"$@\"")).arg(sync.get_program());
-        for (name, value) in sync.get_envs() {
-            match value {
-                Some(value) => shell.env(name, value),
-                None => shell.env_remove(name),
-            };
-        }
+        shell.envs(sync.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell.args(sync.get_args()).current_dir(&self.dir);
         shell
     }

@@ -3,16 +3,18 @@
 use std::process::Command;
 
 use super::{Ctl, text};
+use crate::support::programs::{MMAPCTL, isolated};
 
 /// A Bash command line, in which `$MMAPCTL` is the binary.
 pub(super) fn terminal_command(ctl: &Ctl, line: &str) -> Command {
     // A background job of a script would otherwise inherit an ignored SIGINT.
-    let mut script = Command::new("env");
+    let mut script = isolated("env");
     script.args(["--default-signal", "script", "-qec", line, "/dev/null"]);
     script.envs([
-        ("MMAPCTL", env!("CARGO_BIN_EXE_mmapctl")),
+        ("MMAPCTL", MMAPCTL),
         ("MMAPD_ENDPOINTS", &ctl.endpoints.join(",")),
         ("SHELL", "/bin/bash"),
+        ("TERM", "xterm"),
         ("NO_COLOR", "1"),
     ]);
     script

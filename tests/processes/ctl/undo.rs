@@ -1,8 +1,6 @@
 //! `mmapctl undo`, and how `del` and `revert` lead to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::process::Command;
 
 use serde_json::{Value as Json, json};
 
@@ -11,6 +9,7 @@ use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
 use crate::accounts::set_tokens;
 use crate::archive::{Fixture, has};
+use crate::support::programs::shell;
 use testing::Rng;
 
 type State = BTreeMap<String, String>;
@@ -193,10 +192,8 @@ fn del_previews_and_prints_an_undo_that_works_for_a_limited_token() {
         let (_, undo) = printed.trim_end().split_once("to undo: ").expect("a command");
         assert!(undo.ends_with(&format!(" --token TOKEN --endpoint {endpoint}")), "{undo}");
         assert!(!on_terminal(&ctl, &del).contains("undo"), "nothing was deleted");
-        let programs = Path::new(env!("CARGO_BIN_EXE_mmapctl")).parent().unwrap();
-        let mut shell = Command::new("/bin/sh");
-        shell.env_clear().env("PATH", programs).args(["-c", &undo.replace("TOKEN", "ann")]);
-        has(&text(&shell.output().unwrap().stdout), "3 created");
+        let undone = shell("/", &undo.replace("TOKEN", "ann")).output().unwrap();
+        has(&text(&undone.stdout), "3 created");
     }
 
     let piped = ctl.run(&["--token=admin", "del", "--all"]);

@@ -3,12 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
 use serde_json::Value as Json;
 
 use crate::net::Net;
 use crate::support::process::{Node, free_port, wait};
+use crate::support::programs::shell;
 use crate::support::timing::no_pauses;
 
 pub(super) struct Site {
@@ -99,14 +99,9 @@ impl Site {
 
     /// Runs a shell command, in which `$M0`, `$M1`, ... are the machines' addresses.
     pub(super) fn run(&self, line: &str) -> Result<String, String> {
-        let binaries = env!("CARGO_BIN_EXE_mmapd").trim_end_matches("mmapd");
         let addresses =
             self.places.iter().enumerate().map(|(n, it)| (format!("M{n}"), it.1.to_string()));
-        let done = Command::new("sh")
-            .args(["-ec", line])
-            .current_dir(&self.home)
-            .env_clear()
-            .env("PATH", format!("{binaries}:{}", std::env::var("PATH").expect("a PATH")))
+        let done = shell(&self.home, line)
             .env("HOME", self.home.path())
             .envs(addresses)
             .output()

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -10,6 +9,7 @@ use super::scene::Scene;
 use crate::clocks::set_clock;
 use crate::faults::fill;
 use crate::support::process::wait;
+use crate::support::programs::isolated;
 use crate::support::proxy::Held;
 
 pub(super) struct Fault {
@@ -153,7 +153,7 @@ const CONFIGURATION: &[Fault] = &[
 pub(super) const SLOW: [&[Fault]; 2] = [
     &[fault("failure slow-disk", Some(3), "to sync its log", |it| {
         it.lead(1);
-        let mut strace = Command::new("strace");
+        let mut strace = isolated("strace");
         strace.args(["-fqq", "-o", "/dev/null", "-e", "trace=msync"]);
         strace.args(["-e", "inject=msync:delay_exit=300000", "-p", &it.node(3).pid().to_string()]);
         it.culprit = Some(strace.spawn().expect("strace is installed"));

@@ -5,7 +5,7 @@ mod faults;
 mod scene;
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use crate::clocks::library;
 use crate::faults::Undo;
 use crate::skip::require;
 use crate::support::process::{Cluster, free_port, metric, pause, wait, whole_machine};
+use crate::support::programs::mmapctl;
 use crate::support::timing::no_pauses;
 use faults::Fault;
 use scene::Scene;
@@ -160,8 +161,7 @@ fn observers_see_no_names_of_tokens() {
 
 /// The exit code and the output of `mmapctl health`.
 fn health_of(endpoint: &str, options: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
-    let output = command.args(["health", "--endpoint", endpoint]).args(options).output().unwrap();
+    let output = mmapctl(endpoint).arg("health").args(options).output().unwrap();
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 

@@ -13,6 +13,7 @@ use crate::archive::Fixture;
 use crate::clocks::follow_file;
 use crate::faults::{Undo, tmpfs};
 use crate::support::process::{Node, wait};
+use crate::support::programs::shell;
 use crate::support::proxy::Proxy;
 
 const SETTINGS: &str = "[log]\naudit = 'audit/log'\n[storage]\nsegment = '1MiB'\n";
@@ -96,15 +97,8 @@ impl Scene {
 
     /// A shell in which `mmapctl` talks to node 1 as `admin`.
     pub(super) fn shell(&self, line: &str) -> Command {
-        let binaries = env!("CARGO_BIN_EXE_mmapctl").trim_end_matches("mmapctl");
-        let mut command = Command::new("sh");
-        command
-            .args(["-ec", line])
-            .current_dir(&self.fixture.dir)
-            .env_clear()
-            .env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()))
-            .env("MMAPD_ENDPOINTS", self.node(1).addr.to_string())
-            .env("MMAPD_TOKEN", "admin");
+        let mut command = shell(&self.fixture.dir, line);
+        command.env("MMAPD_ENDPOINTS", self.node(1).addr.to_string()).env("MMAPD_TOKEN", "admin");
         command
     }
 
