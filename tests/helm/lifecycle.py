@@ -36,8 +36,8 @@ from tests.support.nodes import Etcd, Mmapd, get
 
 LOGS = install.LOGS / "helm"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-COMMITS = {"0.4.0": "1f1a0f31", "0.5.0": "69dfd21d"}
-PREVIOUS = "0.5.0"
+COMMITS = dict(re.findall(r"(?m)^([\d.]+) (\w+) ", (ROOT / "tests/released/releases.txt").read_text()))
+PREVIOUS = list(COMMITS)[-1]
 CONTROLLERS = ",".join(f"{name}-controller" for name in (
     "disruption", "endpointslice", "garbage-collector", "job", "persistentvolumeclaim-protection", "serviceaccount",
     "statefulset"))

@@ -35,14 +35,17 @@ fn recorded() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }
 
-/// Gives a node an empty store of feature version 6, which `cluster.hold_upgrade` then keeps. The
-/// backup is from a held node of 0.4.0.
-pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
+/// Gives a node an empty store of this feature version, which `cluster.hold_upgrade` then keeps.
+/// The backups are from held nodes: version 6 from 0.4.0, and version 8 from 0.6.0.
+pub(crate) fn restore_version(version: u8, dir: &Path, args: &[&str]) {
     fs::create_dir_all(dir).expect("a directory");
-    let mut restore = mmapd(dir);
-    restore.arg("restore").arg(recorded().join("feature-version-6.backup"));
-    let output = restore.args(args).output().expect("mmapd runs");
+    let backup = recorded().join(format!("feature-version-{version}.backup"));
+    let output = mmapd(dir).arg("restore").arg(backup).args(args).output().expect("mmapd runs");
     assert!(output.status.success(), "{output:?}");
+}
+
+pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
+    restore_version(6, dir, args);
 }
 
 /// A cluster that holds feature version 6. It is not started yet.
@@ -220,18 +223,22 @@ struct Release {
     rules: u64,
 }
 
-const V0_3: Release = Release { version: "0.3.0", rules: 6 };
-const V0_4: Release = Release { version: "0.4.0", rules: 7 };
-const V0_5: Release = Release { version: "0.5.0", rules: 8 };
-const RELEASES: [Release; 5] = [
-    Release { version: "0.1.0", rules: 1 },
-    Release { version: "0.2.0", rules: 5 },
-    V0_3,
-    V0_4,
-    V0_5,
-];
+/// All releases, from the oldest to the previous one.
+fn releases() -> impl Iterator<Item = Release> {
+    let lines = include_str!("../released/releases.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).map(|line| {
+        let [version, _commit, rules] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("not a release: {line}")
+        };
+        Release { version, rules: rules.parse().expect("a feature version") }
+    })
+}
 
 impl Release {
+    fn named(version: &str) -> Self {
+        releases().find(|it| it.version == version).expect("a release")
+    }
+
     fn binary(self) -> PathBuf {
         let directory = std::env::var_os("MMAPD_RELEASED").expect("MMAPD_RELEASED is set");
         let binary = PathBuf::from(directory).join(self.version).join("mmapd");
@@ -245,6 +252,11 @@ impl Release {
         self.rules < NEWEST
     }
 
+    /// Whether this release has continuous backups, and can take over from a held upgrade.
+    fn allows_rollback(self) -> bool {
+        self.rules >= 6
+    }
+
     /// What `mmapctl cluster upgrade` says while these members still run this release.
     fn upgrade_status(self, members: &[u64]) -> Json {
         if !self.is_outdated() {
@@ -256,12 +268,19 @@ impl Release {
     }
 }
 
-/// Runs a test with each release.
-fn with_releases(test: fn(Release)) {
-    for release in RELEASES {
+/// Runs a test with each release that it applies to.
+fn with_releases(applies: fn(Release) -> bool, test: fn(Release)) {
+    for release in releases().filter(|it| applies(*it)) {
         println!("from version {}", release.version);
         test(release);
     }
+}
+
+#[test]
+fn a_held_upgrade_keeps_the_feature_version_of_the_last_listed_release() {
+    let previous = releases().last().expect("a release");
+    // Until a change needs a new feature version, this binary has that of the previous release.
+    assert!(!previous.is_outdated() || previous.rules == u64::from(state::PREVIOUS_RULES.0));
 }
 
 fn today() -> PathBuf {
@@ -341,7 +360,7 @@ fn wait_for_rules(cluster: &Cluster, want: u64) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
     default_timeouts();
-    with_releases(rolling_upgrade);
+    with_releases(|_| true, rolling_upgrade);
 }
 
 fn rolling_upgrade(release: Release) {
@@ -383,7 +402,7 @@ fn rolling_upgrade(release: Release) {
 fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
     default_timeouts();
     // 0.1.0 has no etcd API.
-    RELEASES[1..].iter().copied().for_each(upgrade_with_a_tokens_file);
+    with_releases(|it| it.version != "0.1.0", upgrade_with_a_tokens_file);
 }
 
 fn upgrade_with_a_tokens_file(release: Release) {
@@ -420,7 +439,7 @@ fn upgrade_with_a_tokens_file(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn cluster_settings_wait_for_members_of_an_older_release() {
     default_timeouts();
-    let release = V0_3;
+    let release = Release::named("0.3.0");
     let mut cluster = of_released(release, 3, "");
     let node = &mut cluster.nodes[0];
     node.env.push(("MMAPD_STORAGE__QUOTA".into(), "3GiB".into()));
@@ -436,7 +455,7 @@ fn cluster_settings_wait_for_members_of_an_older_release() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn the_health_of_members_of_an_older_release_is_unknown() {
     default_timeouts();
-    let release = V0_3;
+    let release = Release::named("0.3.0");
     let mut cluster = of_released(release, 3, "");
     restart(&mut cluster.nodes[0], today());
     let health = wait("a result with the leader", || {
@@ -456,7 +475,7 @@ fn the_health_of_members_of_an_older_release_is_unknown() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
     default_timeouts();
-    let release = V0_3;
+    let release = Release::named("0.3.0");
     let mut cluster = Cluster::new(3, "");
     for node in &mut cluster.nodes {
         set_secret(node);
@@ -522,11 +541,12 @@ fn a_new_member_holds_the_feature_version_of_its_cluster() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_hold_across_two_releases_can_roll_back_to_the_first() {
     default_timeouts();
-    let mut cluster = of_released(V0_3, 3, "");
-    wait_for_rules(&cluster, V0_3.rules);
+    let [first, second] = ["0.3.0", "0.4.0"].map(Release::named);
+    let mut cluster = of_released(first, 3, "");
+    wait_for_rules(&cluster, first.rules);
     for node in &mut cluster.nodes {
         hold(node, true);
-        restart(node, V0_4.binary());
+        restart(node, second.binary());
     }
     restart(&mut cluster.nodes[0], today());
     wait("finalizing is rejected", || {
@@ -537,7 +557,7 @@ fn a_hold_across_two_releases_can_roll_back_to_the_first() {
     cluster.settle();
     for node in &mut cluster.nodes {
         hold(node, false);
-        restart(node, V0_3.binary());
+        restart(node, first.binary());
     }
     cluster.settle();
 }
@@ -546,8 +566,9 @@ fn a_hold_across_two_releases_can_roll_back_to_the_first() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn finalize_fails_through_a_member_with_the_previous_binary() {
     default_timeouts();
-    let mut cluster = of_released(V0_4, 3, "");
-    wait_for_rules(&cluster, V0_4.rules);
+    let release = Release::named("0.4.0");
+    let mut cluster = of_released(release, 3, "");
+    wait_for_rules(&cluster, release.rules);
     hold(&mut cluster.nodes[2], true);
     restart(&mut cluster.nodes[2], today());
     let output = finalize(&cluster);
@@ -583,7 +604,7 @@ fn a_held_upgrade_is_finalized_only_with_all_members() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
     default_timeouts();
-    [V0_3, V0_4, V0_5].into_iter().for_each(roll_back_and_finalize);
+    with_releases(Release::allows_rollback, roll_back_and_finalize);
 }
 
 fn roll_back_and_finalize(release: Release) {
@@ -641,7 +662,7 @@ fn roll_back_and_finalize(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn an_archive_of_a_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
     default_timeouts();
-    [V0_3, V0_4, V0_5].into_iter().for_each(continue_archive);
+    with_releases(Release::allows_rollback, continue_archive);
 }
 
 fn continue_archive(release: Release) {
@@ -670,7 +691,7 @@ fn continue_archive(release: Release) {
         assert!(is_restored && reached.and_then(|it| it.parse().ok()) >= revisions.last().copied());
     }
     assert!(finalize(&it.cluster).status.success());
-    if release.rules < V0_4.rules {
+    if release.rules < Release::named("0.4.0").rules {
         it.until("a compressed full backup", |status| status["full"][1].is_object());
     }
     revisions.push(it.archived(it.put("k", "finalized")));
@@ -689,7 +710,7 @@ fn continue_archive(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_node_that_was_off_during_the_switch_follows_it() {
     default_timeouts();
-    RELEASES.into_iter().filter(|it| it.is_outdated()).for_each(upgrade_with_a_node_down);
+    with_releases(Release::is_outdated, upgrade_with_a_node_down);
 }
 
 fn upgrade_with_a_node_down(release: Release) {
@@ -746,7 +767,7 @@ fn late_comer(program: PathBuf, via: &Node, dir: &Path) -> Node {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_released_node_that_joins_too_late_gets_nothing_and_is_named() {
     default_timeouts();
-    RELEASES.into_iter().filter(|it| it.is_outdated()).for_each(join_after_the_upgrade);
+    with_releases(Release::is_outdated, join_after_the_upgrade);
 }
 
 fn join_after_the_upgrade(release: Release) {
@@ -778,7 +799,7 @@ fn got_a_snapshot(node: &Node) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
     default_timeouts();
-    with_releases(snapshots_in_a_mixed_cluster);
+    with_releases(|_| true, snapshots_in_a_mixed_cluster);
 }
 
 fn snapshots_in_a_mixed_cluster(release: Release) {

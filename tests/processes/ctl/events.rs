@@ -3,6 +3,7 @@
 use std::fs;
 
 use serde_json::{Value as Json, json};
+use state::{PREVIOUS_RULES, RULES};
 
 use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, NOT_FOUND, USAGE};
@@ -57,7 +58,10 @@ fn changes_through_a_follower_name_their_author_and_no_secret() {
         events(follower),
         [
             r#"settings-changed by admin: set storage.quota to "3GiB""#,
-            "upgraded by admin: activated feature version 9 (was 8)",
+            &format!(
+                "upgraded by admin: activated feature version {} (was {})",
+                RULES.0, PREVIOUS_RULES.0
+            ),
             r#"settings-changed by admin: set storage.quota to "4GiB" (was "3GiB")"#,
             "members-changed by admin: made node 3 a learner",
             "members-changed by admin: removed node 3",
@@ -124,7 +128,8 @@ fn restore_of_an_older_feature_version_is_reported() {
     let node = &cluster.nodes[0];
     wait_for_newest_rules(node.addr, "");
     wait("the advice", || finding(node, "restored"));
-    assert_eq!(events(node)[0], "upgraded by -: activated feature version 9 (was 6)");
+    let upgraded = format!("upgraded by -: activated feature version {} (was 6)", RULES.0);
+    assert_eq!(events(node)[0], upgraded);
 }
 
 #[test]
