@@ -1,8 +1,8 @@
 //! What released versions have stored, and clusters on the way from them to this version.
 //!
 //! `released/` holds stores that version 0.1.0 wrote (commit b07f7ac), and what its nodes said of
-//! them; they are never made again. The ignored tests run the binaries of each release:
-//! `.ci/long upgrades` builds them, in directories below `MMAPD_RELEASED`.
+//! them; they are never made again. The ignored tests run the binaries of releases:
+//! `.ci/long upgrades older-upgrades` builds them, in directories below `MMAPD_RELEASED`.
 
 mod older;
 
@@ -237,6 +237,10 @@ fn releases() -> impl Iterator<Item = Release> {
 }
 
 impl Release {
+    fn previous() -> Self {
+        releases().last().expect("a release")
+    }
+
     fn named(version: &str) -> Self {
         releases().find(|it| it.version == version).expect("a release")
     }
@@ -270,9 +274,14 @@ impl Release {
     }
 }
 
-/// Runs a test with each release that it applies to.
+/// Runs a test with each release in `UPGRADE_FROM` that it applies to. The default is the previous
+/// release.
 fn with_releases(applies: fn(Release) -> bool, test: fn(Release)) {
-    for release in releases().filter(|it| applies(*it)) {
+    let selected = match std::env::var("UPGRADE_FROM") {
+        Ok(versions) => versions.split(' ').map(Release::named).collect(),
+        Err(_) => vec![Release::previous()],
+    };
+    for release in selected.into_iter().filter(|it| applies(*it)) {
         println!("from version {}", release.version);
         test(release);
     }
@@ -280,7 +289,7 @@ fn with_releases(applies: fn(Release) -> bool, test: fn(Release)) {
 
 #[test]
 fn a_held_upgrade_keeps_the_feature_version_of_the_last_listed_release() {
-    let previous = releases().last().expect("a release");
+    let previous = Release::previous();
     // Until a change needs a new feature version, this binary has that of the previous release.
     assert!(!previous.is_outdated() || previous.rules == u64::from(state::PREVIOUS_RULES.0));
 }

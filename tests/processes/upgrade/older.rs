@@ -8,7 +8,7 @@ use crate::support::process::{Cluster, wait};
 use crate::support::timing::default_timeouts;
 
 #[test]
-#[ignore = "runs released binaries: .ci/long upgrades"]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn cluster_settings_wait_for_members_of_an_older_release() {
     default_timeouts();
     let release = Release::named("0.3.0");
@@ -24,7 +24,7 @@ fn cluster_settings_wait_for_members_of_an_older_release() {
 }
 
 #[test]
-#[ignore = "runs released binaries: .ci/long upgrades"]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn the_health_of_members_of_an_older_release_is_unknown() {
     default_timeouts();
     let release = Release::named("0.3.0");
@@ -44,7 +44,7 @@ fn the_health_of_members_of_an_older_release_is_unknown() {
 
 /// 0.3.0 cannot decode the owner of an operator's lease, and must apply the same entries.
 #[test]
-#[ignore = "runs released binaries: .ci/long upgrades"]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
     default_timeouts();
     let release = Release::named("0.3.0");
@@ -81,7 +81,7 @@ fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
 }
 
 #[test]
-#[ignore = "runs released binaries: .ci/long upgrades"]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn a_hold_across_two_releases_can_roll_back_to_the_first() {
     default_timeouts();
     let [first, second] = ["0.3.0", "0.4.0"].map(Release::named);
@@ -106,7 +106,7 @@ fn a_hold_across_two_releases_can_roll_back_to_the_first() {
 }
 
 #[test]
-#[ignore = "runs released binaries: .ci/long upgrades"]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn finalize_fails_through_a_member_with_the_previous_binary() {
     default_timeouts();
     let release = Release::named("0.4.0");
