@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """mmapd beside etcd and Redis: one command, all in one run.
 
-    cargo build --release
+    MMAPD_COMMIT=$(git rev-parse --short HEAD) cargo build --release
     python3 benches/end_to_end/run.py target/release/mmapd              all parts, about two hours
     python3 benches/end_to_end/run.py target/release/mmapd --quick      all parts, shortened
     python3 benches/end_to_end/run.py target/release/mmapd --parts throughput,failover
@@ -176,6 +176,10 @@ def main():
     if arguments.other_etcd:
         OtherEtcdGrpc.binary = str(arguments.other_etcd.resolve())
     Mmapd.binary = arguments.binary.resolve()
+    version = subprocess.check_output([Mmapd.binary, "--version"], text=True)
+    if "commit unknown" in version and arguments.out.resolve() == parser.get_default("out"):
+        parser.error("results in benches/results must name their commit: build mmapd with "
+                     "MMAPD_COMMIT=$(git rev-parse --short HEAD), or pass another directory as --out")
     if "throughput" in parts and not arguments.no_bare:
         Bare.binary = built("bare", arguments.bare)
     folder = arguments.dir.resolve()
