@@ -14,6 +14,8 @@
 set -euo pipefail
 exec </dev/null
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1 REQUIRE_DASHBOARD=1
+# These could lead the servers and clients of a stage to a real cluster or bucket.
+unset PORT "${!MMAPD_@}" "${!ETCD_@}" "${!ETCDCTL_@}" "${!AWS_@}" "${!AZURE_@}" "${!GOOGLE_@}"
 
 root=$PWD
 out=$root/target/ci

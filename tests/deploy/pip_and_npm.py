@@ -55,7 +55,9 @@ def repack(binaries: Path, files: Path) -> None:
 
 
 def with_path(*directories: Path) -> dict[str, str]:
-    env = {name: value for name, value in environment().items() if name not in ("PYTHONPATH", "NODE_PATH")}
+    # Without XDG_CONFIG_HOME, pip finds the user's package index.
+    env = {name: value for name, value in environment().items()
+           if name not in ("PYTHONPATH", "NODE_PATH", "XDG_CONFIG_HOME")}
     return {**env, "PATH": os.pathsep.join([*map(str, directories), env["PATH"]])}
 
 

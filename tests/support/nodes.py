@@ -65,9 +65,10 @@ def free_port() -> int:
 
 
 def environment() -> dict[str, str]:
-    """Ours, without what could lead a store or a client to another server."""
-    return {name: value for name, value in os.environ.items()
-            if not name.startswith(("ETCD", "MMAPD_")) and not name.lower().endswith("_proxy")}
+    """Our variables, without those and the saved contexts that could lead a store or a client to another server."""
+    kept = {name: value for name, value in os.environ.items()
+            if not name.startswith(("ETCD", "MMAPD_")) and not name.lower().endswith("_proxy") and name != "PORT"}
+    return kept | {"XDG_CONFIG_HOME": "/nonexistent"}
 
 
 def tls_opener(ca: Path) -> urllib.request.OpenerDirector:
