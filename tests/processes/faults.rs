@@ -632,6 +632,9 @@ fn a_device_that_refuses_writes_ends_the_node_and_its_cache_is_not_believed() {
     // The file system may have made itself read-only; what it holds is what counts.
     let (mounted, device) = (above.to_str().unwrap(), undo.0[1][2].clone());
     system(&["umount", mounted]).unwrap();
+    // A mount namespace that another test created meanwhile has a copy of the mount, which would
+    // keep the failed file system open. Removing the mount point detaches all copies.
+    fs::remove_dir(&above).and_then(|()| fs::create_dir(&above)).unwrap();
     drop(system(&["e2fsck", "-p", &device]));
     system(&["mount", &device, mounted]).unwrap();
     node.start();
