@@ -117,7 +117,10 @@ fn a_held_upgrade_stores_nothing_that_older_members_would_ignore() {
 #[test]
 fn grants_add_up_only_after_a_held_upgrade_is_finalized() {
     default_timeouts();
-    let cluster = start(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = Cluster::new(1, "[cluster]\nhold_upgrade = true\n");
+    crate::upgrade::restore_version(8, &cluster.nodes[0].dir, &["--config", "node.toml"]);
+    set_tokens(&mut cluster.nodes[0], &["admin"]);
+    cluster.start_all();
     let node = &cluster.nodes[0];
     let group = json!({"issuer": "ci", "claims": {"/groups": "ops"}});
     ok(node, "admin", "PUT /v1/auth/issuers/ci", fixed_issuer());

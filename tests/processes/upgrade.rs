@@ -37,8 +37,8 @@ fn recorded() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }
 
-/// Gives a node an empty store of this feature version, which `cluster.hold_upgrade` then keeps.
-/// The backups are from held nodes: version 6 from 0.4.0, and version 8 from 0.6.0.
+/// Gives a node a store of this feature version, which `cluster.hold_upgrade` then keeps. Version 6
+/// is an empty store of a held node of 0.4.0. Version 8 is a store of 0.5.0 with one key.
 pub(crate) fn restore_version(version: u8, dir: &Path, args: &[&str]) {
     fs::create_dir_all(dir).expect("a directory");
     let backup = recorded().join(format!("feature-version-{version}.backup"));
