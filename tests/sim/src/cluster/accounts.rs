@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use credentials::auth::jwt::Jwt;
-use credentials::auth::{Accounts, AuthStore, Caller, Hash, Kind, Right, Verb};
+use credentials::auth::{Accounts, AuthStore, Caller, Hash, JwtRules, Kind, Right, Verb};
 use state::{Table, View};
 use testing::jwt::SIGNERS;
 
@@ -138,10 +138,10 @@ fn set_tokens(accounts: &mut Accounts, token: u64) {
 fn set_jwt_login(accounts: &mut Accounts, token: u64, next: Removal) {
     let signers = if matches!(next, Removal::Token) { &SIGNERS[..1] } else { &SIGNERS[..2] };
     let issuer = issuer::with_fixed_keys(&iss_of(token), signers);
-    accounts.set_issuer("ci", issuer, issuer::ROWS).expect("a valid issuer");
-    issuer::bind(accounts, "ci", "permanent");
+    accounts.set_issuer("ci", issuer, JwtRules::Additive).expect("a valid issuer");
+    issuer::bind(accounts, "ci", "permanent", "permanent", Some("app"));
     if matches!(next, Removal::Binding) {
-        issuer::bind(accounts, "ci", "temporary");
+        issuer::bind(accounts, "ci", "temporary", "temporary", Some("app"));
     } else {
         accounts.bindings.remove("temporary");
     }

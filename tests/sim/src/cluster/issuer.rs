@@ -17,8 +17,6 @@ use super::{accounts, catalog};
 const NAME: &str = "pods";
 const AUDIENCE: &str = "mmapd";
 const KEY_LIFETIME_US: u64 = 1_000_000;
-/// The rows have the format of feature version 8, as after an upgrade. Nodes use their current rules.
-pub(super) const ROWS: JwtRules = JwtRules::Exclusive;
 
 /// Its binding and its key are never removed.
 pub(super) static CLIENT_JWT: LazyLock<String> = LazyLock::new(|| sign(SIGNERS[0], NAME, NAME));
@@ -34,24 +32,31 @@ pub(super) fn with_fixed_keys(iss: &str, signers: &[Signer]) -> Issuer {
     Issuer { iss: iss.into(), audience: AUDIENCE.into(), keys, ..Issuer::default() }
 }
 
-/// Sets a binding that is named after its subject.
-pub(super) fn bind(accounts: &mut Accounts, issuer: &str, subject: &str) {
+pub(super) fn bind(
+    accounts: &mut Accounts,
+    issuer: &str,
+    name: &str,
+    subject: &str,
+    role: Option<&str>,
+) {
     let binding = Binding {
         issuer: issuer.into(),
         claims: [("/sub".into(), subject.into())].into(),
-        roles: ["app".into()].into(),
+        roles: role.into_iter().map(Into::into).collect(),
         owner: subject.into(),
         ..Binding::default()
     };
-    accounts.set_binding(subject, binding, ROWS).expect("a valid binding");
+    accounts.set_binding(name, binding, JwtRules::Additive).expect("a valid binding");
 }
 
-/// Sets the issuer and the binding of [`CLIENT_JWT`]. Fetched keys are kept.
+/// Sets the issuer and the bindings of [`CLIENT_JWT`]. Fetched keys are kept.
 pub(super) fn configure(accounts: &mut Accounts) {
     let source = Some(KeySource::default());
     let issuer = Issuer { source, ..with_fixed_keys(NAME, &SIGNERS[..1]) };
-    accounts.set_issuer(NAME, issuer, ROWS).expect("a valid issuer");
-    bind(accounts, NAME, NAME);
+    accounts.set_issuer(NAME, issuer, JwtRules::Additive).expect("a valid issuer");
+    bind(accounts, NAME, NAME, NAME, None);
+    // The primary binding has no role, so the client depends on both.
+    bind(accounts, NAME, "all-pods", NAME, Some("app"));
 }
 
 /// The ID of the second key is its serial number.
