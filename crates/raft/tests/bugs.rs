@@ -173,7 +173,7 @@ impl Copy {
             None if test == "scripts" => Some(self.cargo(&["scripts_replay"], &[])),
             None if test == "simulation" || test == "difftest" => None,
             Some(("random", first)) => {
-                let settings = [("SIM_FIRST", first), ("SIM_SEEDS", SEEDS)];
+                let settings = [("SIM_FIRST", first), ("SIM_SEEDS", SEEDS), ("BUG", &bug.name)];
                 Some(self.cargo(&["no_seed_breaks_a_promise"], &settings))
             }
             Some(_) | None => panic!("{}: no such test: {test}", bug.name),

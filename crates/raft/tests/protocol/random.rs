@@ -6,12 +6,16 @@
 //! Checked after every event: one leader per term (I1), log matching (I3), leader completeness
 //! (I4), one entry per index (I5, I11), one vote per term and node (I12), durable on a majority
 //! when committed (I9), reads not older than what was acknowledged before them (I19). At the end
-//! all faults stop, and the cluster must agree and take a write (I18).
+//! all faults stop. A quorum must serve while the other nodes stay dead, and then the whole cluster
+//! must agree and take a write (I18). Both are checked again after interrupted membership changes.
 //!
 //! `SIM_SEED=7 cargo test --test protocol random` replays one seed, `SIM_SECONDS=600` searches for
 //! longer, and `SIM_FIRST=7 SIM_SEEDS=200` runs 200 seeds from seed 7 on, however long that takes.
+//! A search lists all seeds that fail.
 
 mod members;
+mod minority;
+mod quorum;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,6 +37,8 @@ const CHAOS: u64 = 1_500;
 const PATIENCE: u64 = 600;
 /// More ticks for each entry that a node lacks, because some seeds send one entry at a time.
 const PATIENCE_PER_ENTRY: u64 = 4;
+/// How many membership changes are interrupted at the end.
+const INTERRUPTIONS: u64 = 3;
 /// More pending events mean that messages multiply, and the run would never finish.
 const PENDING_MAX: usize = 100_000;
 
@@ -157,6 +163,8 @@ struct Seen {
     members: Membership,
     /// The reads under way, and the index that each must see.
     reads: BTreeMap<(NodeId, u64), Index>,
+    /// The index at which each node served its last read.
+    served: BTreeMap<NodeId, Index>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
@@ -168,6 +176,8 @@ struct Numbers {
     reads: u64,
     snapshots: u64,
     changes: u64,
+    /// How often a quorum served while voters were dead.
+    served_without_voters: u64,
     trace: u64,
 }
 
@@ -189,6 +199,8 @@ struct Sim {
     paused: BTreeMap<NodeId, u64>,
     /// Links that are cut, each in one direction.
     cut: Vec<(NodeId, NodeId)>,
+    /// The nodes that nothing restarts.
+    dead: Vec<NodeId>,
     calm: bool,
     next_payload: u64,
     seen: Seen,
@@ -248,6 +260,7 @@ impl Sim {
             asleep: BTreeMap::new(),
             paused: BTreeMap::new(),
             cut: Vec::new(),
+            dead: Vec::new(),
             calm: false,
             next_payload: 1,
             seen: Seen { members: membership.clone(), ..Seen::default() },
@@ -275,14 +288,41 @@ impl Sim {
         while self.now < CHAOS * TICK {
             self.next();
         }
-        self.heal();
-        let asked = self.now;
+        self.serve_without_minority();
+        self.settle();
+        for _ in 0..INTERRUPTIONS {
+            self.interrupt_change();
+            self.serve_without_minority();
+            self.settle();
+        }
+        self.numbers.leaders = self.seen.leaders.len();
+        self.numbers.committed = self.seen.committed.len();
+        self.numbers
+    }
+
+    /// How many ticks the running nodes may take to serve.
+    fn patience(&self) -> u64 {
         let longest = self.hosts.values().map(|host| host.raft.last().index.0).max();
         let behind = self.hosts.values().map(|host| host.raft.applied().0).min();
         let backlog = longest.unwrap_or(0) - behind.unwrap_or(0);
-        let patience = PATIENCE + PATIENCE_PER_ENTRY * backlog;
-        // The write that ends the run, and the term of the leader that took it.
-        let mut fresh: Option<(Term, u64)> = None;
+        PATIENCE + PATIENCE_PER_ENTRY * backlog
+    }
+
+    /// `fresh` is the term of the leader that took the last write, and its payload. A leader keeps
+    /// what it took, so only a later one is asked again. More writes would keep the run from ending.
+    fn propose_once_per_term(&mut self, fresh: &mut Option<(Term, u64)>) {
+        let Some(leader) = self.leader() else { return };
+        let (term, payload) = (self.hosts[&leader].raft.term(), self.next_payload);
+        if fresh.is_none_or(|(took, _)| took < term) && self.propose(leader, 1) {
+            *fresh = Some((term, payload));
+        }
+    }
+
+    /// Starts all nodes, and waits until all members have applied a new write.
+    fn settle(&mut self) {
+        self.heal();
+        let (asked, patience) = (self.now, self.patience());
+        let mut fresh = None;
         let mut agreed = None;
         loop {
             self.next();
@@ -292,13 +332,8 @@ impl Sim {
                 "I18: no service after {waited} quiet ticks: {}",
                 self.state()
             );
-            if let Some(leader) = self.leader().filter(|_| waited >= 50) {
-                let (term, payload) = (self.hosts[&leader].raft.term(), self.next_payload);
-                // A leader keeps what it took. Only a later one may lack the write, and is asked
-                // too, once: what is asked for more often only keeps the cluster from ending.
-                if fresh.is_none_or(|(took, _)| took < term) && self.propose(leader, 1) {
-                    fresh = Some((term, payload));
-                }
+            if waited >= 50 {
+                self.propose_once_per_term(&mut fresh);
             }
             let everywhere = |(_, payload): (Term, u64)| {
                 let all = Index(self.seen.committed.len() as u64);
@@ -318,9 +353,7 @@ impl Sim {
                     assert!(!is_late, "I19: reads that nobody answers: {waiting:?}");
                     continue;
                 }
-                self.numbers.leaders = self.seen.leaders.len();
-                self.numbers.committed = self.seen.committed.len();
-                return self.numbers;
+                return;
             }
         }
     }
@@ -332,8 +365,9 @@ impl Sim {
             let progress: Vec<_> = raft.progress().collect();
             let leader = raft.leader();
             format!(
-                "\n{}: {role:?} of {leader:?} term {term} last {last} commit {commit} {progress:?}",
-                raft.id()
+                "\n{}: {role:?} of {leader:?} term {term} last {last} commit {commit} {:?} {progress:?}",
+                raft.id(),
+                raft.membership()
             )
         };
         self.hosts.values().map(one).collect()
@@ -589,7 +623,9 @@ impl Sim {
     }
 
     fn restart(&mut self, id: NodeId) {
-        if let Some(disk) = self.down.remove(&id) {
+        if !self.dead.contains(&id)
+            && let Some(disk) = self.down.remove(&id)
+        {
             let life = self.lives.entry(id).or_default();
             *life += 1;
             let seed = self.config.seed.wrapping_mul(1_000_003) + id.0 * 65_537 + *life;
@@ -612,13 +648,18 @@ impl Sim {
             let target = self.leader().unwrap_or(id);
             self.propose(target, count);
         } else if self.hosts.contains_key(&id) && !pause {
-            self.numbers.reads += 1;
-            let token = self.numbers.reads;
-            self.seen.reads.insert((id, token), Index(self.seen.committed.len() as u64));
+            let token = self.begin_read(id);
             let lease = self.config.lease.is_some() && self.rng.percent(50);
             let input = if lease { Input::LeaseRead { token } } else { Input::Read { token } };
             self.step(id, input, &[]);
         }
+    }
+
+    /// Returns the read's token.
+    fn begin_read(&mut self, id: NodeId) -> u64 {
+        self.numbers.reads += 1;
+        self.seen.reads.insert((id, self.numbers.reads), Index(self.seen.committed.len() as u64));
+        self.numbers.reads
     }
 
     fn propose(&mut self, id: NodeId, count: u64) -> bool {
@@ -694,6 +735,7 @@ impl Sim {
             let floor = self.seen.reads.remove(&(id, *token)).expect("each read is answered once");
             if let ReadOutcome::At(index) = outcome {
                 assert!(*index >= floor, "I19: a read at {index} began after {floor} was applied");
+                self.seen.served.insert(id, *index);
             }
         }
     }
@@ -725,8 +767,10 @@ fn no_seed_breaks_a_promise() {
     }
     let (begun, seeds) = (Instant::now(), env("SIM_SEEDS").unwrap_or(SEEDS));
     let seconds = Duration::from_secs(env("SIM_SECONDS").unwrap_or(0));
+    // One failure is enough to notice a planted bug.
+    let stops_early = std::env::var_os("BUG").is_some();
     let (mut total, first) = (Numbers::default(), env("SIM_FIRST").unwrap_or(1));
-    let mut seed = first;
+    let (mut seed, mut failures) = (first, Vec::new());
     while seed - first < seeds || begun.elapsed() < seconds {
         match run(seed) {
             Ok(numbers) => {
@@ -737,17 +781,21 @@ fn no_seed_breaks_a_promise() {
                 total.reads += numbers.reads;
                 total.snapshots += numbers.snapshots;
                 total.changes += numbers.changes;
+                total.served_without_voters += numbers.served_without_voters;
             }
-            Err(why) => panic!("SIM_SEED={seed}: {why}"),
+            Err(why) if stops_early => panic!("SIM_SEED={seed}: {why}"),
+            Err(why) => failures.push(format!("SIM_SEED={seed}: {why}")),
         }
         seed += 1;
     }
-    println!("{} seeds in {:.1?}: {total:?}", seed - first, begun.elapsed());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    println!("{} seeds from {first} pass in {:.1?}: {total:?}", seed - first, begun.elapsed());
     if seeds >= SEEDS {
         let Numbers { leaders, committed, crashes, reads, snapshots, changes, .. } = total;
         for count in [leaders as u64, committed as u64, crashes, reads, snapshots, changes] {
             assert!(count >= seeds / 2, "a situation was too rare: {total:?}");
         }
+        assert!(total.served_without_voters >= seeds, "voters were rarely dead: {total:?}");
     }
 }
 
