@@ -8,6 +8,7 @@
 //! | a directory that has voted never starts empty as the same member | always |
 //! | a removed ID stays out until it is admitted | always |
 //! | a current voter is never told to give up its data | always |
+//! | a quorum serves while the other nodes stay dead | always |
 //! | the desired members end up as voters, with every acknowledged write | while a majority of the volumes survives |
 //! | a successor has every acknowledged write of the mounted volumes and the archive | unless it begins at an earlier point |
 //! | no node destroys the last copy of an acknowledged write | always |
@@ -16,12 +17,12 @@
 mod admission;
 mod disaster;
 pub(crate) mod machine;
+mod minority;
 mod recovery;
 mod sources;
 mod splits;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use engine::bootstrap::RecoveryOrder;
@@ -33,7 +34,7 @@ use store::Disk;
 use testing::{Rng, Survival};
 
 use super::scripted::{Files, Flight, Lab, db_path};
-use super::seeds::number;
+use super::search::{catch, run_many};
 use admission::Request;
 use disaster::Disaster;
 use machine::{Machine, Process};
@@ -96,6 +97,8 @@ struct World {
     writes: Vec<Write>,
     /// Whether machines crash while they change their directories, and volumes return.
     has_faults: bool,
+    /// The nodes that nothing restarts.
+    dead: Vec<NodeId>,
     archives: BTreeMap<u128, Archived>,
     /// The cluster that has had a disaster.
     stricken: Option<u128>,
@@ -134,6 +137,7 @@ impl World {
             incarnations: BTreeSet::new(),
             writes: Vec::new(),
             has_faults: true,
+            dead: Vec::new(),
             archives: BTreeMap::new(),
             stricken: None,
             order: None,
@@ -297,7 +301,7 @@ impl World {
     fn tick(&mut self) {
         self.now += 1;
         for id in self.ids() {
-            if !self.runs(id) && self.rng.below(15) == 0 {
+            if !self.runs(id) && !self.dead.contains(&NodeId(id)) && self.rng.below(15) == 0 {
                 self.start(id);
             }
             if !self.is_awake(id) {
@@ -395,7 +399,7 @@ impl World {
         }
     }
 
-    fn write(&mut self, leader: u64, key: String) {
+    fn write(&mut self, leader: u64, key: String) -> u64 {
         let waiter = self.lab.put(leader, &key, "x");
         self.writes.push(Write {
             cluster: self.lab.clusters[&leader],
@@ -403,6 +407,7 @@ impl World {
             key,
             sent_at: self.now,
         });
+        waiter
     }
 
     /// Checks that every member has what the current cluster has acknowledged.
@@ -444,6 +449,7 @@ impl World {
                 self.scale();
             }
         }
+        self.serve_without_minority();
         if !matches!(self.plan, Plan::Reckless(_)) {
             self.calm_down();
             self.check_writes();
@@ -498,31 +504,31 @@ fn no_plan_for_a_bug_hides_a_second_cluster() {
     run_seeds(|_| Plan::Splits, &["sibling_ignored"], splits::SITUATIONS);
 }
 
-/// `SIM_SEEDS=1000` runs more seeds, from seed 1 or from `SIM_FIRST`. `tests/mutants/bugs` runs this
-/// with each of `bugs`, from `crates/*/bugs`. Each of `situations` must occur.
+/// `tests/mutants/bugs` runs this with each of `bugs`, from `crates/*/bugs`. Each of `situations` must occur.
 fn run_seeds(plan: fn(u64) -> Plan, bugs: &[&str], situations: &[&str]) {
     if std::env::var("BUG").is_ok_and(|bug| !bugs.contains(&&*bug)) {
         return;
     }
-    let (first, seeds) = (number("SIM_FIRST").unwrap_or(1), number("SIM_SEEDS").unwrap_or(SEEDS));
-    let mut total = Counts::new();
-    for seed in first..first + seeds {
+    let run = |seed| {
         let mut world = World::new(seed, plan(seed));
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
-            let why = panic.downcast_ref::<String>().map_or("", String::as_str);
-            // A range, because `tests/mutants/bugs` reads only `SIM_SEEDS` and starts at seed 1.
-            let rerun = format!("SIM_FIRST={first} SIM_SEEDS={}", seed - first + 1);
-            panic!("{rerun}: seed {seed}: {why} ({:?}, tick {})", world.plan, world.now);
-        }
-        for (what, count) in world.counts {
+        catch(|| world.run())
+            .map_err(|why| format!("{why} ({:?}, tick {})", world.plan, world.now))?;
+        Ok(world.counts)
+    };
+    let add = |total: &mut Counts, counts: &Counts| {
+        for (what, count) in counts {
             *total.entry(what).or_default() += count;
         }
-    }
-    println!("{total:?}");
-    if seeds >= SEEDS {
-        let common = ["acknowledged", "crashed in a change", "joined", "volumes returned"];
-        for what in common.iter().filter(|_| plan(first) != Plan::Splits).chain(situations) {
-            assert!(total.contains_key(what), "never {what}: {total:?}");
-        }
+    };
+    let Some((_, total)) = run_many(SEEDS, run, add) else { return };
+    let common = [
+        "acknowledged",
+        "crashed in a change",
+        "joined",
+        "served without a voter",
+        "volumes returned",
+    ];
+    for what in common.iter().filter(|_| plan(0) != Plan::Splits).chain(situations) {
+        assert!(total.contains_key(what), "never {what}: {total:?}");
     }
 }

@@ -9,8 +9,9 @@
 //! applied entries is the same on all nodes (state machine safety, log matching), and so is
 //! the digest of the state; a new leader holds everything that was committed; results,
 //! keys and history equal those of a model (`cluster/model.rs`); an idempotent write is applied at most
-//! once; a revoked token is rejected (`cluster/accounts.rs`). Checked at the end: what clients saw is
-//! linearizable, the healed cluster settles, and its indexes agree with its keys.
+//! once; a revoked token is rejected (`cluster/accounts.rs`). Checked at the end: a quorum serves while
+//! the other nodes stay dead (`cluster/minority.rs`), what clients saw is linearizable, the healed
+//! cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
@@ -27,6 +28,7 @@ mod issuer;
 mod keepers;
 mod managed;
 mod members;
+mod minority;
 mod model;
 mod nodes;
 mod requests;
@@ -106,6 +108,8 @@ pub(crate) struct Plan {
     pub(crate) failing_syncs: bool,
     /// Nodes stay down for seconds, so that the log they need is gone.
     pub(crate) long_downs: bool,
+    /// From this time until the faults end, one voter stays down.
+    pub(crate) absent_from_us: Option<u64>,
     /// Disks of a minority lose or change what was durable.
     pub(crate) rot: bool,
     /// Half-way the state of one node is changed behind its back.
@@ -186,6 +190,7 @@ impl Plan {
             lies: None,
             failing_syncs: rng.below(3) == 0,
             long_downs: tiny,
+            absent_from_us: None,
             rot: rng.below(2) == 0,
             diverge: false,
             lease: seed.is_multiple_of(3),
@@ -217,6 +222,7 @@ impl Plan {
             plan.limits = SMALL;
         }
         plan.revocations = rng.below(2) == 0;
+        plan.absent_from_us = plan.draw_absence(&mut rng);
         plan
     }
 }
@@ -305,6 +311,7 @@ pub(crate) struct Report {
     pub(crate) reads_in_deletions: u64,
     /// Nodes that started from a checkpoint with a deferred deletion.
     pub(crate) restarts_in_deletions: u64,
+    pub(crate) minority: minority::MinorityReport,
     pub(crate) copies: copies::CopyReport,
     pub(crate) managed: managed::ManagedReport,
     pub(crate) archive: archive::ArchiveReport,
@@ -314,6 +321,7 @@ pub(crate) struct Report {
 impl Report {
     /// Adds what another run did.
     pub(crate) fn add(&mut self, other: &Self) {
+        self.minority.add(&other.minority);
         self.copies.add(&other.copies);
         self.managed.add(&other.managed);
         self.archive.add(&other.archive);
@@ -418,6 +426,7 @@ enum Happening {
     Upgrade,
     StepDown,
     Fault,
+    Absence,
     Diverge { node: usize },
     SetBack,
     Return { node: usize },
@@ -535,6 +544,8 @@ pub(crate) struct Sim {
     /// `cut[a][b]`: nothing gets from a to b.
     cut: Vec<Vec<bool>>,
     cuts: u64,
+    /// The nodes that nothing restarts.
+    dead: Vec<usize>,
     /// The newest lease of the writes beside the history.
     lease: u64,
     chaos: bool,
@@ -628,6 +639,7 @@ impl Sim {
             executed: BTreeMap::new(),
             cut: vec![vec![false; nodes]; nodes],
             cuts: 0,
+            dead: Vec::new(),
             lease: 0,
             chaos: true,
             history: History::default(),
@@ -680,6 +692,9 @@ impl Sim {
         if sim.plan.set_backs {
             sim.later(2_000_000, Happening::SetBack);
         }
+        if let Some(from_us) = sim.plan.absent_from_us {
+            sim.later(from_us, Happening::Absence);
+        }
         if sim.plan.diverge {
             let node = pick(&mut sim.rng, sim.plan.nodes);
             sim.later(sim.plan.chaos_us / 2, Happening::Diverge { node });
@@ -700,6 +715,7 @@ impl Sim {
             self.spawn(None, issuer::schedule_fetches);
         }
         self.run_until(self.plan.chaos_us)?;
+        self.serve_without_minority()?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
         // Changes under way at the end of the chaos have made members since, or do when a leader
@@ -901,6 +917,7 @@ impl Sim {
             Happening::SetBack => self.set_back(),
             Happening::Return { node } => self.come_back(node),
             Happening::Fault => self.fault(),
+            Happening::Absence => self.begin_absence(),
             Happening::Task(wakeup) => self.resume_task(wakeup),
             Happening::Crash { node, lifetime } => {
                 if self.chaos && self.lives(node, lifetime) {

@@ -25,6 +25,8 @@ mod layouts;
 mod learners;
 mod lost_sectors;
 mod old_programs;
+#[path = "../../../crates/raft/tests/protocol/random/quorum.rs"]
+mod quorum;
 mod ready;
 mod renewals;
 mod repairs;
@@ -32,6 +34,7 @@ mod replaced;
 mod rollouts;
 mod rot;
 mod scripted;
+mod search;
 mod seeds;
 mod snapshot_transfers;
 mod strangers;

@@ -2,17 +2,10 @@
 //! broken promises: it must find disks that lie, and `tests/mutants/bugs` brings bugs into the protocol that
 //! it must find, too.
 //!
-//! `SIM_SEED=7 cargo test --profile quick --test sim` runs one seed; `SIM_SECONDS=180` runs
-//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run, and 60
-//! with continuous backups.
+//! `search.rs` has the variables that select seeds.
 
-use crate::cluster;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
-use cluster::{ArchivePlan, Lie, Plan, Report, Sim};
+use crate::cluster::{self, ArchivePlan, Lie, Plan, Report, Sim};
+use crate::search::{catch, number, run_many};
 
 /// The fewest seeds of a run. With fewer, some faults may not occur.
 const SEEDS: u64 = 100;
@@ -20,116 +13,31 @@ const ARCHIVE_SEEDS: u64 = 60;
 /// Seeds in which a lie must show.
 const ENOUGH: u64 = 300;
 
-pub(crate) fn number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+/// Runs a plan. A failed assertion in a node is a violation too.
+fn outcome(plan: Plan) -> Result<Report, String> {
+    catch(|| Sim::new(plan).run())?.map_err(|violation| violation.0)
 }
 
-/// Says which seed it was when the cluster's own code panics.
-struct Under(u64);
-
-impl Drop for Under {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            eprintln!("SIM_SEED={} cargo test --profile quick --test sim no_seed", self.0);
-        }
-    }
-}
-
-fn run(plan: Plan) -> Report {
+pub(crate) fn run(plan: Plan) -> Report {
     let seed = plan.seed;
-    let _under = Under(seed);
-    match Sim::new(plan).run() {
-        Ok(report) => report,
-        Err(violation) => {
-            panic!("SIM_SEED={seed} cargo test --profile quick --test sim no_seed: {}", violation.0)
-        }
-    }
+    outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"))
 }
 
-/// Takes seeds on two threads until there have been enough.
-fn run_many(
-    plan: fn(u64) -> Plan,
-    first: u64,
-    enough: impl Fn(u64) -> bool + Sync,
-) -> (u64, Report) {
-    let next = AtomicU64::new(first);
-    let worker = || {
-        let (mut seeds, mut total) = (0, Report::default());
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seeds > 0 && enough(seed - first) {
-                return (seeds, total);
-            }
-            total.add(&run(plan(seed)));
-            seeds += 1;
-        }
-    };
-    let both = thread::scope(|scope| {
-        let other = scope.spawn(worker);
-        [worker(), other.join().unwrap_or_else(|panic| resume_unwind(panic))]
-    });
-    let (mut seeds, mut total) = (0, Report::default());
-    for (some, report) in both {
-        seeds += some;
-        total.add(&report);
-    }
-    (seeds, total)
-}
-
-/// Runs the seeds that the environment selects, and at least `least`. Returns `None` after a single
-/// seed, which need not meet every situation.
-fn run_selected(name: &str, plan: fn(u64) -> Plan, least: u64) -> Option<(u64, Report)> {
-    if let Some(seed) = number("SIM_SEED") {
-        println!("{name}: seed {seed}, 0 violations, {:?}", run(plan(seed)));
-        return None;
-    }
-    let start = Instant::now();
-    let seconds = Duration::from_secs(number("SIM_SECONDS").unwrap_or(0));
-    let first = number("SIM_FIRST").unwrap_or(1);
-    let (seeds, total) = run_many(plan, first, |done| done >= least && start.elapsed() >= seconds);
-    let rate = u128::from(seeds) * 1000 / start.elapsed().as_millis().max(1);
-    println!("{name}: {seeds} seeds from {first}, 0 violations, {rate} a second, {total:?}");
-    Some((seeds, total))
+fn run_selected(plan: fn(u64) -> Plan, default: u64) -> Option<(u64, Report)> {
+    run_many(default, |seed| outcome(plan(seed)), Report::add)
 }
 
 #[test]
 fn no_seed_breaks_a_promise_of_the_archive() {
-    if let Some((seeds, total)) = run_selected("archive", Plan::with_archive, ARCHIVE_SEEDS) {
+    if let Some((seeds, total)) = run_selected(Plan::with_archive, ARCHIVE_SEEDS) {
         total.archive.assert_exercised(seeds);
-    }
-}
-
-/// In this seed, a leader's deletion times out, and takes effect under a successor with a slow clock.
-#[test]
-fn pruned_backups_are_not_reported_as_lost() {
-    let report = run(Plan::with_archive(1_000_757)).archive;
-    assert!(report.count("deletions") > 0 && report.count("loss events") == 0, "{report:?}");
-}
-
-/// If a change of the simulator shifts these seeds, find others with the same situation.
-#[test]
-fn rare_situations_break_no_promise_of_the_archive() {
-    for (seed, situation) in [
-        // An encrypted archive is mounted late. The second seed uploads during the next check.
-        (1_006_147, "clear text beside encrypted objects"),
-        (1_001_535, "clear text beside encrypted objects"),
-        (1_002_194, "logs dropped before their upload"),
-        // A new leader finds the gap.
-        (1_002_183, "loss events for dropped logs"),
-        // The settings name a new URL that the leader refuses.
-        (1_002_810, "archives left to a copy"),
-        // A deletion of the failed attempt's part would take effect after the retry.
-        (1_003_179, "parts uploaded again"),
-    ] {
-        let report = run(Plan::with_archive(seed)).archive;
-        assert!(report.count(situation) > 0, "seed {seed} no longer has {situation}: {report:?}");
+        total.minority.assert_exercised(seeds);
     }
 }
 
 #[test]
 fn no_seed_loses_an_acknowledged_write() {
-    let Some((seeds, total)) = run_selected("simulation", Plan::of, SEEDS) else { return };
+    let Some((seeds, total)) = run_selected(Plan::of, SEEDS) else { return };
     let Report { operations, committed, crashes, restarts, installed, .. } = total;
     assert!(total.compactions > seeds, "databases were compacted");
     let Report { checkpoints, cut_tails, failed_syncs, terms, .. } = total;
@@ -175,6 +83,7 @@ fn no_seed_loses_an_acknowledged_write() {
     }
     managed.assert_exercised();
     total.copies.assert_exercised();
+    total.minority.assert_exercised(seeds);
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
 }
@@ -184,7 +93,7 @@ fn the_same_seed_gives_the_same_trace() {
     for seed in [3, 4] {
         assert_eq!(run(Plan::of(seed)), run(Plan::of(seed)), "seed {seed}");
     }
-    let managed = || outcome(Plan { managed: true, members: false, ..Plan::of(3) }).unwrap();
+    let managed = || run(Plan { managed: true, members: false, ..Plan::of(3) });
     assert_eq!(managed(), managed());
     assert_eq!(run(Plan::with_archive(3)), run(Plan::with_archive(3)));
 }
@@ -199,8 +108,8 @@ fn a_diverged_state_is_found_and_made_anew() {
         (plan.members, plan.wipes, plan.managed) = (false, false, false);
         // It must not lead and send its state to others before anybody compares.
         (plan.retain_bytes, plan.segment_bytes, plan.long_downs) = (1 << 20, 256 << 10, false);
-        let report = outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        rebuilt += report.rebuilt;
+        plan.absent_from_us = None;
+        rebuilt += run(plan).rebuilt;
     }
     // One or the other is replaced by a snapshot before it can compare itself.
     assert!(rebuilt >= 4, "nearly every one of them was noticed: {rebuilt}");
@@ -211,24 +120,12 @@ fn hostile(seed: u64) -> Plan {
     let mut plan = Plan::of(seed);
     plan.faults.biased = 200;
     plan.faults.every_us = 200_000;
-    plan.long_downs = false;
+    (plan.long_downs, plan.absent_from_us) = (false, None);
     (plan.rot, plan.set_backs) = (false, false);
     (plan.members, plan.wipes, plan.transfers) = (false, false, false);
     (plan.managed, plan.copies) = (false, false);
     plan.chaos_us = 10_000_000;
     plan
-}
-
-/// Runs a plan. A broken invariant of our own stops the node: that is caught as well.
-fn outcome(plan: Plan) -> Result<Report, String> {
-    match catch_unwind(AssertUnwindSafe(|| Sim::new(plan).run())) {
-        Ok(Ok(report)) => Ok(report),
-        Ok(Err(violation)) => Err(violation.0),
-        Err(panic) => Err(match panic.downcast_ref::<String>() {
-            Some(text) => format!("an assertion: {text}"),
-            None => "an assertion".into(),
-        }),
-    }
 }
 
 /// Some seed shows the lie, and no seed up to it shows anything without the lie.
@@ -310,13 +207,13 @@ const BUGS: &[&str] = &[
 ];
 
 /// A short plan with an archive, and with only the kinds of trouble that `select` turns on.
-fn archiving(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
+pub(crate) fn archiving(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
     let mut plan = Plan::with_archive(seed);
     let archive = plan.archive.as_mut().expect("it has one");
     (archive.losses, archive.wrong_mounts) = (false, false);
     (archive.copies, archive.operators) = (false, false);
     select(archive);
-    Plan { upgrades: false, chaos_us: 10_000_000, ..plan }
+    Plan { upgrades: false, absent_from_us: None, chaos_us: 10_000_000, ..plan }
 }
 
 /// A plan in which this bug can show.

@@ -181,6 +181,9 @@ impl World {
             }
         }
         self.end_faults();
+        if self.cluster != self.stricken {
+            self.serve_without_minority();
+        }
         let deadline = self.now + CALM_TICKS;
         let is_pending = |it: &Self| disaster == Disaster::Mistake && it.cluster == it.stricken;
         while !self.has_fork() && (!self.has_recovered() || is_pending(self)) {

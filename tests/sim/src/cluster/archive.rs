@@ -12,6 +12,7 @@ mod history;
 mod host;
 mod operator;
 mod oracle;
+mod rare;
 mod settle;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,8 @@ pub(crate) struct ArchivePlan {
     pub(crate) operators: bool,
     /// Half of the responses to stored manifests are lost, so full backups are retried.
     pub(crate) retried_fulls: bool,
+    /// Half of the deletions time out, and take effect later.
+    late_deletions: bool,
     /// The nodes' files name recipients from the start.
     is_encrypted: bool,
     /// How much log a node retains for the archive.
@@ -65,6 +68,7 @@ impl Plan {
             copies: rng.below(2) == 0,
             operators: rng.below(3) > 0,
             retried_fulls: false,
+            late_deletions: false,
             is_encrypted: rng.below(2) == 0,
             log_retain_bytes: if rng.below(3) == 0 { 16 << 10 } else { 4 << 20 },
             timing: Timing {

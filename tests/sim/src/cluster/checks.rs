@@ -10,6 +10,19 @@ pub(super) fn is_in_log(core: &Core<Wait>, (index, chain): (u64, u64)) -> bool {
         && core.log().chain_at(Index(index)).is_none_or(|now| now == chain)
 }
 
+/// A write beside the clients' keys.
+pub(super) fn fresh_write() -> Bytes {
+    let command = Command::Put {
+        key: Bytes::from_static(b"afresh"),
+        value: Bytes::from_static(b"1"),
+        content_type: String::new(),
+        lifetime: Lifetime::Endless,
+        conditions: Conditions::default(),
+        prev: false,
+    };
+    command.encode()
+}
+
 impl Sim {
     pub(super) fn check(&mut self, node: usize) -> Result<(), Violation> {
         let it = &mut self.nodes[node];
@@ -120,16 +133,7 @@ impl Sim {
     /// A write that a healed cluster must acknowledge.
     pub(super) fn write_afresh(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader() else { return Ok(()) };
-        let key = Bytes::from_static(b"afresh");
-        let command = Command::Put {
-            key,
-            value: Bytes::from_static(b"1"),
-            content_type: String::new(),
-            lifetime: Lifetime::Endless,
-            conditions: Conditions::default(),
-            prev: false,
-        };
-        self.event(leader, Event::Propose(vec![(Wait::Fresh, command.encode())]))
+        self.event(leader, Event::Propose(vec![(Wait::Fresh, fresh_write())]))
     }
 
     /// A new leader holds every entry that any node has applied (Raft 5.4).
@@ -146,7 +150,7 @@ impl Sim {
     }
 
     /// Who is where, and what they rule by.
-    fn picture(&self) -> String {
+    pub(super) fn picture(&self) -> String {
         let mut picture = format!("{:?}, wiped {:?}", self.ruling(), self.wiped);
         for it in &self.nodes {
             let Some(core) = &it.core else { continue };

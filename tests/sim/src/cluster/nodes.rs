@@ -79,6 +79,9 @@ impl Sim {
     }
 
     pub(super) fn start(&mut self, node: usize) -> Result<(), Violation> {
+        if self.dead.contains(&node) {
+            return Ok(());
+        }
         if self.plan.moves && self.chaos && self.nodes[node].lifetime > 0 && self.rng.below(4) == 0
         {
             self.nodes[node].place = self.rng.below(3);

@@ -15,6 +15,8 @@ use crate::cluster::{Sim, true_wall_ms};
 
 /// How many objects one request lists.
 const PAGE: usize = 32;
+/// One of this many requests times out, and one loses its response.
+const FAILS_ONCE_IN: u64 = 150;
 
 #[derive(Clone)]
 pub(super) struct SimBucket {
@@ -73,6 +75,14 @@ impl SimBucket {
         &self,
         effect: impl FnOnce(&mut Sim, &Route) -> Result<T, Fault> + 'static,
     ) -> Result<T, Fault> {
+        self.request_late_once_in(FAILS_ONCE_IN, effect).await
+    }
+
+    async fn request_late_once_in<T: 'static>(
+        &self,
+        times: u64,
+        effect: impl FnOnce(&mut Sim, &Route) -> Result<T, Fault> + 'static,
+    ) -> Result<T, Fault> {
         let route = self.route().await;
         let effect = move |sim: &mut Sim| {
             if sim.chaos && sim.now < sim.archive.outage_until_us {
@@ -82,7 +92,7 @@ impl SimBucket {
             effect(sim, &route)
         };
         self.travel().await;
-        if self.task.fails(150) {
+        if self.task.fails(times) {
             let land = async move |task: Task| {
                 task.sleep(task.below(2_000_000)).await;
                 task.with(|sim| sim.count("late requests")).await;
@@ -93,7 +103,7 @@ impl SimBucket {
         }
         let result = self.task.with(effect).await;
         self.travel().await;
-        if self.task.fails(150) {
+        if self.task.fails(FAILS_ONCE_IN) {
             self.task.with(|sim| sim.count("lost responses")).await;
             return unavailable("the connection was reset");
         }
@@ -255,7 +265,8 @@ impl Bucket for SimBucket {
         let is_partial = self.task.fails(30);
         let names = names.iter().filter(|_| !is_partial || self.task.below(2) == 0);
         let names: Vec<_> = names.cloned().collect();
-        let deleted = self.request(move |sim, route| {
+        let times = if self.process.plan.late_deletions { 2 } else { FAILS_ONCE_IN };
+        let deleted = self.request_late_once_in(times, move |sim, route| {
             if sim.chaos && sim.now < sim.archive.locked_until_us {
                 sim.count("denied deletions");
                 return Err(Fault::Denied("403 Access Denied".into()));

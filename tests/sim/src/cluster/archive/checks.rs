@@ -149,6 +149,10 @@ impl Sim {
     pub(super) fn check_deletion(&mut self, route: &Route, names: &[String]) {
         let Some(began) = route.checked_us else { return };
         self.count("deletions");
+        let skew_ms = |machine: usize| self.nodes.get(machine).map(|it| it.skew_ms);
+        if self.leader().is_some_and(|leader| skew_ms(leader) < skew_ms(route.machine)) {
+            self.count("deletions under a successor with a slow clock");
+        }
         self.archive.volume(&route.url, route.mount);
         let volume = &self.archive.volumes[&(route.url.clone(), route.mount)];
         let history = self.archive.history_of(route.machine);
