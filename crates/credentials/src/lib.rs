@@ -19,4 +19,5 @@ pub struct Credentials {
     pub certificates: tls::Tls,
     /// The certificates of the separate ports for clients.
     pub client_certificates: tls::Tls,
+    pub unlisted_peers: agent::UnlistedPeers,
 }

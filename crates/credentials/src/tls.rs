@@ -134,6 +134,8 @@ pub struct TlsIdentity {
     /// The certificate of this node.
     certificate: CertificateDer<'static>,
     first_to_expire: CertificateDer<'static>,
+    /// The private key of a managed node's certificate.
+    member_key: Option<PrivateKey>,
     client_problem: Option<String>,
     knows_nodes: bool,
     also_plain: bool,
@@ -157,7 +159,9 @@ impl TlsIdentity {
 
     fn build(files: &Files, checks_chain: bool) -> Result<Self, TlsError> {
         let chain = certificates(CERT, &files.cert)?;
-        let key = PrivateKeyDer::from_pem_slice(pem(KEY, &files.key)?.as_bytes())
+        let key_pem = pem(KEY, &files.key)?;
+        let member_key = files.managed.then(|| PrivateKey::parse_all(&key_pem).pop()).flatten();
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
             .map_err(|error| malformed(KEY, "private key", &error))?;
         let mut roots = RootCertStore::empty();
         let trusted = match &files.ca {
@@ -226,6 +230,7 @@ impl TlsIdentity {
             client,
             certificate,
             first_to_expire,
+            member_key,
             client_problem,
             knows_nodes,
             also_plain,
@@ -385,6 +390,12 @@ impl Tls {
     #[must_use]
     pub fn key_of(&self, ca: &Authority) -> Option<PrivateKey> {
         self.ca_keys().into_iter().find(|key| key.public() == ca.key)
+    }
+
+    /// The key with which this node vouches for new members, if the cluster has its own CA.
+    #[must_use]
+    pub fn member_key(&self) -> Option<PrivateKey> {
+        self.now()?.member_key.clone()
     }
 
     /// The current certificates. `None`: TLS is not configured.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::admission;
 use super::context::RequestContext;
+use super::enrollment::newer_members_hint;
 use super::error::ApiError;
 use super::peer_requests::{ClusterRequest, ask};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
@@ -131,6 +132,11 @@ pub enum Readiness {
     Leader,
 }
 
+/// What the operator of a node without a leader should do, unless that is `mmapd recover`.
+pub(crate) fn outage_hint(context: &RequestContext) -> Option<String> {
+    recovery_hint(&context.handle, &context.config).or_else(|| newer_members_hint(context))
+}
+
 /// Decides the readiness probes of both APIs. Returns the names of the checks, if all pass.
 pub fn readiness(
     context: &RequestContext,
@@ -162,8 +168,7 @@ pub fn readiness(
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
     Err(match failed {
         Readiness::LeaderKnown => {
-            let hint = recovery_hint(&context.handle, &context.config);
-            let hint = hint.map(|it| format!(". {it}")).unwrap_or_default();
+            let hint = outage_hint(context).map(|it| format!(". {it}")).unwrap_or_default();
             ApiError::NoCluster(format!("this node knows no leader{errors}{hint}"))
         }
         Readiness::CaughtUp => not_ready(format!("{name}: no{errors}")),

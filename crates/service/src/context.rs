@@ -20,6 +20,7 @@ use super::rates::RateLimiter;
 use super::timings::Timings;
 use crate::resources::{Obstacle, Resources};
 use credentials::Credentials;
+use credentials::agent::UnlistedPeers;
 use credentials::auth::{Caller, SharedAuthStore};
 use credentials::tls::Tls;
 use replica::node::{Handle, wall_ms};
@@ -57,6 +58,7 @@ pub struct Shared {
     pub(crate) disagreements: Disagreements,
     pub certificates: Tls,
     pub(crate) client_certificates: Tls,
+    pub(crate) unlisted_peers: UnlistedPeers,
     pub health: Monitor,
     pub log_filter: Switch,
     pub audit: Audit,
@@ -82,7 +84,7 @@ impl Deref for RequestContext {
 impl RequestContext {
     pub fn new(handle: Handle, config: Config, resources: Resources) -> Self {
         let Resources {
-            credentials: Credentials { access, certificates, client_certificates },
+            credentials: Credentials { access, certificates, client_certificates, unlisted_peers },
             health,
             memory,
             log_filter,
@@ -107,6 +109,7 @@ impl RequestContext {
             disagreements: Disagreements::default(),
             certificates,
             client_certificates,
+            unlisted_peers,
             health,
             log_filter,
             audit,

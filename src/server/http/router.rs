@@ -112,6 +112,7 @@ mod tests {
             "/v1/auth/login",
             "/v1/cluster/enroll",
             "/v1/cluster/enroll/check",
+            "/v1/cluster/roster",
             "/v1/cluster/succession",
             "/v1/openapi-app.json",
             "/v1/openapi.json",

@@ -5,14 +5,16 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use super::successor::until_succeeded;
-use super::{failure, files};
+use super::{failure, files, newer_members};
 use crate::exit::Fatal;
 use credentials::Credentials;
 use credentials::agent::{
     AgentProblem, AgentState, AgentStep, AgentTime, ConfiguredHosts, CurrentState,
-    MemberCertificate, MemberCredentials, NodeRole, PeerResponse, RosterChange, SAVE_ORDER, key_of,
+    MemberCertificate, MemberCredentials, NewerMembers, NodeRole, PeerResponse, RosterChange,
+    SAVE_ORDER, key_of,
 };
 use credentials::pki::{Authority, PrivateKey};
 use credentials::stored::{Credential, StoredRoster};
@@ -80,6 +82,8 @@ struct Agent<'a> {
     table_version: u64,
     started: Instant,
     inspected: Option<Instant>,
+    /// The newer members that were last saved.
+    newer_members: NewerMembers,
 }
 
 impl<'a> Agent<'a> {
@@ -100,6 +104,8 @@ impl<'a> Agent<'a> {
             ConfiguredHosts { url: config.node.advertise.clone(), extra: tls.extra_host_names() };
         let own =
             MemberCredentials::new(handle.id(), hosts, roster, certificate, key, next_key, ca_keys);
+        let newer_members = newer_members::read(tls)?;
+        live.unlisted_peers.newer_members().clone_from(&newer_members);
         Ok(Self {
             handle,
             tls,
@@ -109,6 +115,7 @@ impl<'a> Agent<'a> {
             table_version: 0,
             started: Instant::now(),
             inspected: Some(Instant::now()),
+            newer_members,
         })
     }
 
@@ -131,6 +138,10 @@ impl<'a> Agent<'a> {
 
     async fn round(&mut self) -> Result<(), Fatal> {
         self.inspect_files();
+        self.state.note_rejections(self.handle.take_rejections().into_iter().map(|id| id.0));
+        if let Some(offer) = self.live.unlisted_peers.offer().take() {
+            self.state.note_offer(offer);
+        }
         self.state.begin_round(self.role());
         let mut result = Ok(());
         while let Some(step) = self.state.next_step(self.now()) {
@@ -140,7 +151,7 @@ impl<'a> Agent<'a> {
                 result = Err(error);
             }
         }
-        result?;
+        result.and(self.save_newer_members())?;
         match self.state.problem(self.now()) {
             None => Ok(()),
             Some(AgentProblem::NotRenewed) => Err(Fatal::failure(
@@ -170,7 +181,13 @@ impl<'a> Agent<'a> {
                 self.log_renewal(|state, now| state.credentials.set_certificate(certificate, now));
             }
             AgentStep::Install => self.install()?,
+            AgentStep::Offer(members) => self.offer(&members).await,
             AgentStep::Fetch => self.fetch().await,
+            AgentStep::Adopt { from, roster } => {
+                let (old, new) = (self.state.credentials.roster.version, roster.version);
+                tracing::info!(from, old, new, "adopted the roster of a member that joined later");
+                self.state.adopt_offered(*roster);
+            }
             AgentStep::SaveCaKeys(keys) => self.save_ca_keys(keys)?,
             AgentStep::CreateCa { replaces_keys } => self.create_ca(replaces_keys)?,
             AgentStep::SaveNextKey => self.save_next_key()?,
@@ -212,6 +229,7 @@ impl<'a> Agent<'a> {
             members: cluster_members(&view),
             extra_hosts: stored_extra_hosts(&view).map_err(failure)?,
             can_replace_keys: view.rules() >= rules::MEMBER_KEY_ROTATION,
+            can_endorse: view.rules() >= rules::ENDORSEMENTS,
         };
         self.state.read_current(roster, current);
         Ok(())
@@ -302,13 +320,47 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
+    /// A member stays in the file until the saved roster lists it.
+    fn save_newer_members(&mut self) -> Result<(), Fatal> {
+        let own = &self.state.credentials;
+        let mut newer = self.live.unlisted_peers.newer_members().clone();
+        newer.prune(&own.roster);
+        if own.is_dirty || newer == self.newer_members {
+            return Ok(());
+        }
+        self.check_directory()?;
+        newer_members::write(self.tls, &newer, &own.roster)?;
+        let is_logged = |id| self.newer_members.newer_than(&own.roster).any(|it| it.0 == id);
+        for (peer, member) in newer.newer_than(&own.roster).filter(|(id, _)| !is_logged(*id)) {
+            tracing::warn!(
+                peer,
+                url = member.url,
+                roster = own.roster.version,
+                peer_roster = member.roster_version,
+                "rejecting a member that joined after this node's roster; if this lasts, stop this \
+                 node, replace its tls/roster.json with that member's, and start it"
+            );
+        }
+        self.newer_members = newer;
+        Ok(())
+    }
+
+    /// The Raft transport reports the members that keep rejecting this node.
+    async fn offer(&self, members: &[u64]) {
+        let roster = Bytes::from(self.state.credentials.roster.encode());
+        let requests = members.iter().map(|id| {
+            self.handle.relay(NodeId(*id), "POST", "/v1/cluster/roster", roster.clone(), TIMEOUT)
+        });
+        join_all(requests).await;
+    }
+
     /// Asks all other members. Unreachable ones are already reported by the Raft transport.
     async fn fetch(&mut self) {
         let members = self.state.credentials.roster.members.keys();
         let requests = members.filter(|id| **id != self.handle.id()).map(|id| {
             self.handle.relay(NodeId(*id), "POST", "/v1/raft/credentials", Bytes::new(), TIMEOUT)
         });
-        for response in futures_util::future::join_all(requests).await.into_iter().flatten() {
+        for response in join_all(requests).await.into_iter().flatten() {
             let Ok(PeerCredentials { roster, certificate, ca_keys }) =
                 serde_json::from_slice(&response.body)
             else {
@@ -338,8 +390,8 @@ impl<'a> Agent<'a> {
 
     async fn update(&self, change: &RosterChange) -> Result<(), Fatal> {
         let updated = update_records(self.handle, TIMEOUT, |records| {
-            change.apply(&self.state.credentials.roster, &mut records.roster);
-            Ok(())
+            let own = &self.state.credentials;
+            Ok(change.apply(&own.roster, &own.key, &mut records.roster)?)
         });
         updated.await.map_err(failure)
     }

@@ -81,6 +81,13 @@ pub(crate) fn read_roster(tls: &TlsFiles) -> Result<Option<Roster>, Fatal> {
     Ok(StoredRoster::decode(read(&tls.roster())?.as_bytes()).map(|file| file.roster))
 }
 
+/// The newer of the roster file and the roster in a stopped node's data. A member also gets rosters
+/// from its peers, so its file can be ahead of its log.
+pub(crate) fn newest_roster(tls: &TlsFiles, stored: Roster) -> Result<Roster, Fatal> {
+    let is_newer = |it: &Roster| it.cluster == stored.cluster && it.version > stored.version;
+    Ok(read_roster(tls)?.filter(is_newer).unwrap_or(stored))
+}
+
 /// A node can start after a crash between any two of these writes, and then repeats them.
 pub(crate) fn write_identity(
     tls: &TlsFiles,

@@ -4,6 +4,7 @@ pub(super) mod agent;
 pub(crate) mod files;
 pub(crate) mod integrity;
 pub(crate) mod journal;
+pub(crate) mod newer_members;
 pub(crate) mod successor;
 
 use crate::exit::{Exit, Fatal};

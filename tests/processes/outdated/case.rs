@@ -24,7 +24,7 @@ const FIRST_LEASE: usize = 1_000_000;
 const NO_MEMBER: usize = 99;
 
 /// Static content and the status of the node itself, which need no state.
-const STATELESS: [&str; 15] = [
+const STATELESS: [&str; 16] = [
     "/ui",
     "/ui/{file}",
     "/openapi.json",
@@ -33,6 +33,7 @@ const STATELESS: [&str; 15] = [
     "/",
     "/status",
     "/v1/status",
+    "/v1/cluster/roster",
     "/v1/cluster/succession",
     "/metrics",
     "/readyz",

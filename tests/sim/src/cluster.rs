@@ -154,7 +154,7 @@ pub(crate) struct Plan {
 /// The newest rules of the programs in a run with upgrades.
 const NEWEST: Rules = RULES;
 
-/// Which promise of a disk is empty.
+/// Which promise of a disk or a node is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lie {
     /// The sync of a batch of the log.
@@ -163,6 +163,8 @@ pub(crate) enum Lie {
     Database,
     /// Everything, and the disk that comes instead has the same name.
     Lifetime,
+    /// A node ignores the rosters that newer members offer.
+    RosterOffer,
 }
 
 impl Plan {

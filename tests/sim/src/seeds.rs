@@ -165,6 +165,24 @@ fn an_empty_disk_with_an_old_name_is_caught() {
     });
 }
 
+/// A voter is absent while members join, and its old peers are dead when it returns.
+#[test]
+fn a_quorum_with_an_outdated_roster_serves_only_because_of_offers() {
+    let plan = |seed| {
+        let mut plan = plan_for("outdated_roster_adopted", seed);
+        (plan.nodes, plan.absent_from_us, plan.chaos_us) = (3, Some(500_000), 10_000_000);
+        plan
+    };
+    let is_deadlocked = |seed: &u64| {
+        let ignoring = Plan { lies: Some(Lie::RosterOffer), ..plan(*seed) };
+        outcome(ignoring).is_err_and(|why| why.starts_with("a quorum does not serve"))
+    };
+    let seed = (1..=ENOUGH).find(is_deadlocked).expect("the simulator finds the deadlock");
+    println!("seed {seed} has the deadlock");
+    run(plan(seed));
+    assert!((1..=ENOUGH).any(|seed| run(plan(seed)).managed.adoptions > 0));
+}
+
 /// The bugs in `crates/*/bugs` that this simulator notices.
 const BUGS: &[&str] = &[
     "ack_before_sync",

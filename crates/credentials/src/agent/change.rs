@@ -1,6 +1,6 @@
 //! The changes that members make to the replicated roster.
 
-use crate::pki::{Authority, Hosts, PublicKey, Roster};
+use crate::pki::{Authority, Hosts, PkiError, PublicKey, Roster, SigningKey};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RosterChange {
@@ -12,15 +12,21 @@ pub enum RosterChange {
     SetExtraHosts(Option<Hosts>),
     /// Begin to distribute the next CA.
     Distribute { next: Authority, replaces_keys: bool },
-    /// List the next key of member `id`.
-    PublishKey { id: u64, key: PublicKey },
+    /// List the next key of member `id`, with an endorsement if the feature version has those.
+    PublishKey { id: u64, key: PublicKey, is_endorsed: bool },
     /// Record that member `id` has completed the current phase.
     Confirm { id: u64 },
 }
 
 impl RosterChange {
     /// Changes `roster`, unless it has moved on from `saved`, on which the member decided.
-    pub fn apply(&self, saved: &Roster, roster: &mut Roster) {
+    /// `own_key` is the key of the member's certificate.
+    pub fn apply(
+        &self,
+        saved: &Roster,
+        own_key: &impl SigningKey,
+        roster: &mut Roster,
+    ) -> Result<(), PkiError> {
         let is_same_phase = roster.rotation == saved.rotation;
         let is_unchanged = roster.version == saved.version;
         match self {
@@ -32,7 +38,12 @@ impl RosterChange {
             Self::Distribute { next, replaces_keys } if is_unchanged => {
                 roster.distribute(next.clone(), *replaces_keys);
             }
-            Self::PublishKey { id, key } if is_same_phase => roster.publish_key(*id, key.clone()),
+            Self::PublishKey { id, key, is_endorsed } if is_same_phase => {
+                if *is_endorsed && roster.id_of(key).is_none() {
+                    roster.endorse(*id, key.clone(), own_key)?;
+                }
+                roster.publish_key(*id, key.clone());
+            }
             // A confirmation covers only the phase and the keys that the member has saved.
             Self::Confirm { id } if is_same_phase && roster.members == saved.members => {
                 roster.confirmed.insert(*id);
@@ -43,6 +54,7 @@ impl RosterChange {
             | Self::PublishKey { .. }
             | Self::Confirm { .. } => {}
         }
+        Ok(())
     }
 }
 
@@ -55,16 +67,21 @@ mod tests {
     fn a_confirmation_of_an_outdated_roster_is_ignored() {
         let new_key = || PrivateKey::generate().unwrap().public();
         let new_ca = || Authority::generate(None).unwrap().0;
-        let mut saved = roster_of(&[new_key(), new_key()]).0;
+        let own = PrivateKey::generate().unwrap();
+        let mut saved = roster_of(&[new_key(), own.public()]).0;
         saved.distribute(new_ca(), true);
         let is_confirmed_after = |other: RosterChange| {
             let mut roster = saved.clone();
-            other.apply(&saved, &mut roster);
-            RosterChange::Confirm { id: 1 }.apply(&saved, &mut roster);
+            other.apply(&saved, &own, &mut roster).unwrap();
+            RosterChange::Confirm { id: 1 }.apply(&saved, &own, &mut roster).unwrap();
             roster.confirmed.contains(&1)
         };
         assert!(is_confirmed_after(RosterChange::Confirm { id: 2 }));
-        assert!(!is_confirmed_after(RosterChange::PublishKey { id: 2, key: new_key() }));
+        assert!(!is_confirmed_after(RosterChange::PublishKey {
+            id: 2,
+            key: new_key(),
+            is_endorsed: true
+        }));
         assert!(!is_confirmed_after(RosterChange::Distribute {
             next: new_ca(),
             replaces_keys: true

@@ -8,25 +8,16 @@ mod change;
 mod member;
 mod peers;
 mod round;
+mod unlisted;
 
 use std::collections::BTreeMap;
 
-use crate::pki::{Authority, Hosts, PkiError, PrivateKey, PublicKey, Roster};
+use crate::pki::{Authority, Hosts, PkiError, PrivateKey, PublicKey, Roster, SigningKey};
 pub use change::RosterChange;
 pub use member::{ConfiguredHosts, MemberCertificate, MemberCredentials, SAVE_ORDER};
 pub use peers::{PeerGrant, PeerResponse};
 pub use round::{AgentProblem, AgentState, AgentStep, CurrentState, NodeRole};
-
-/// A private key. The simulator substitutes keys that need no cryptography.
-pub trait SigningKey: Clone {
-    fn public(&self) -> PublicKey;
-}
-
-impl SigningKey for PrivateKey {
-    fn public(&self) -> PublicKey {
-        Self::public(self)
-    }
-}
+pub use unlisted::{NewerMember, NewerMembers, UnlistedPeers};
 
 /// The private key of `ca`, if it is among `keys`.
 pub fn key_of<K: SigningKey>(keys: &[K], ca: &Authority) -> Option<K> {

@@ -6,14 +6,16 @@
 //! The local database may be empty, behind or rebuilding. So the local state only tells whether to
 //! look, and the replicated roster is changed only after a linearizable read.
 
+use std::collections::BTreeSet;
+
 use super::{
     AgentTime, ClusterMembers, MemberCredentials, PeerResponse, RosterChange, SigningKey,
     SigningRequest,
 };
-use crate::pki::{Authority, Hosts, LocalCredentials, Roster, Rotation, RotationStep};
+use crate::pki::{Authority, Hosts, LocalCredentials, Roster, RosterOffer, Rotation, RotationStep};
 
-/// The minimum interval between attempts to fetch credentials from peers.
-const FETCH_INTERVAL_MS: u64 = 1000;
+/// The minimum interval between attempts to fetch credentials from peers, or to offer them the roster.
+const REQUEST_INTERVAL_MS: u64 = 1000;
 
 /// What the caller does next. After a failure, it calls [`AgentState::step_failed`] and stores no
 /// result.
@@ -29,8 +31,12 @@ pub enum AgentStep<K> {
     /// [`MemberCredentials::is_dirty`]. Activation comes first, so that a full disk delays neither a
     /// renewal nor a member's removal.
     Install,
+    /// Send the roster to these members, which have rejected this node's key.
+    Offer(Vec<u64>),
     /// Ask all other members of the roster, and call [`AgentState::fetched`].
     Fetch,
+    /// Pass the roster that member `from` has offered to [`AgentState::adopt_offered`].
+    Adopt { from: u64, roster: Box<Roster> },
     /// Save these keys, and store them in [`MemberCredentials::ca_keys`].
     SaveCaKeys(Vec<K>),
     /// Create a CA, and call [`AgentState::created_ca`].
@@ -62,6 +68,8 @@ pub struct CurrentState {
     pub extra_hosts: Option<Hosts>,
     /// The cluster's feature version lets a rotation replace the members' keys.
     pub can_replace_keys: bool,
+    /// The cluster's feature version lets the roster store endorsements.
+    pub can_endorse: bool,
 }
 
 /// A condition that an operator has to resolve.
@@ -80,7 +88,9 @@ enum Stage {
     ReadLocal,
     Renew,
     Install,
+    Offer,
     Fetch,
+    AdoptOffered,
     SaveFetchedKeys,
     InstallFetched,
     FindRemoved,
@@ -97,11 +107,13 @@ enum Stage {
 }
 
 /// Each stage takes at most one step.
-const STAGES: [Stage; 17] = [
+const STAGES: [Stage; 19] = [
     Stage::ReadLocal,
     Stage::Renew,
     Stage::Install,
+    Stage::Offer,
     Stage::Fetch,
+    Stage::AdoptOffered,
     Stage::SaveFetchedKeys,
     Stage::InstallFetched,
     Stage::FindRemoved,
@@ -125,10 +137,13 @@ struct Round {
     begun: usize,
     has_failed: bool,
     has_fetched: bool,
+    /// A listed member has responded with a newer roster.
+    has_fetched_newer: bool,
     current: Option<CurrentState>,
     /// The local state and the phase that called for a step of the rotation.
     presumed: Option<(LocalCredentials, Option<Rotation>)>,
     publishes_key: bool,
+    endorses_key: bool,
     new_ca: Option<Authority>,
     replaces_keys: bool,
 }
@@ -140,6 +155,11 @@ pub struct AgentState<K> {
     /// A linearizable read has confirmed the roster since the start.
     is_verified: bool,
     fetched_ms: Option<u64>,
+    /// The members that have rejected this node's key since it last offered its roster.
+    rejected_by: BTreeSet<u64>,
+    offered_ms: Option<u64>,
+    /// Waits for the next fetch.
+    offer: Option<RosterOffer>,
     /// Keys of CAs that this round has fetched or created, and not saved yet.
     unsaved_keys: Vec<K>,
     round: Round,
@@ -151,12 +171,27 @@ impl<K: SigningKey> AgentState<K> {
             credentials,
             is_verified: false,
             fetched_ms: None,
+            rejected_by: BTreeSet::new(),
+            offered_ms: None,
+            offer: None,
             unsaved_keys: Vec::new(),
             round: Round::default(),
         }
     }
 
+    /// Records that these members have responded with 401.
+    pub fn note_rejections(&mut self, members: impl IntoIterator<Item = u64>) {
+        self.rejected_by.extend(members);
+    }
+
+    /// Call between rounds.
+    pub fn note_offer(&mut self, offer: RosterOffer) {
+        self.offer = Some(offer);
+    }
+
     pub fn begin_round(&mut self, role: NodeRole) {
+        // A leader brings the roster up to date, and needs no further trust.
+        self.offer.take_if(|_| role.has_leader);
         self.unsaved_keys.clear();
         self.round = Round { role, ..Round::default() };
     }
@@ -198,11 +233,18 @@ impl<K: SigningKey> AgentState<K> {
     }
 
     pub fn fetched(&mut self, response: PeerResponse<K>, now: AgentTime) {
+        self.round.has_fetched_newer |= response.roster.version > self.credentials.roster.version;
         self.credentials.adopt(response.roster);
         self.unsaved_keys.extend(response.ca_keys);
         if let Some(certificate) = response.certificate {
             self.credentials.offer_certificate(certificate, now);
         }
+    }
+
+    /// Once there is a leader again, the cluster's own roster takes the place of this one.
+    pub fn adopt_offered(&mut self, roster: Roster) {
+        self.credentials.adopt(roster);
+        self.is_verified = false;
     }
 
     /// If the key is lost before it is saved, a later round creates another CA.
@@ -235,7 +277,9 @@ impl<K: SigningKey> AgentState<K> {
             Stage::ReadLocal => Some(AgentStep::ReadLocal),
             Stage::Renew => self.credentials.renewal(now).map(AgentStep::Renew),
             Stage::Install => install,
+            Stage::Offer => self.offer_roster(now),
             Stage::Fetch => self.fetch(now),
+            Stage::AdoptOffered => self.adoption(),
             Stage::SaveFetchedKeys => round.has_fetched.then(|| self.save_ca_keys()),
             Stage::InstallFetched => install.filter(|_| round.has_fetched),
             Stage::FindRemoved => {
@@ -273,13 +317,27 @@ impl<K: SigningKey> AgentState<K> {
         let needs_peers = self.credentials.needs_certificate(now)
             || (role.is_voter && !self.credentials.has_ca_key())
             || !role.has_leader;
-        let is_due = self.fetched_ms.is_none_or(|at| now.monotonic_ms >= at + FETCH_INTERVAL_MS);
-        if !needs_peers || !is_due {
+        self.round.has_fetched = needs_peers && take_turn(&mut self.fetched_ms, now);
+        self.round.has_fetched.then_some(AgentStep::Fetch)
+    }
+
+    /// The outdated node cannot fetch the roster from this one, whose address it does not know.
+    fn offer_roster(&mut self, now: AgentTime) -> Option<AgentStep<K>> {
+        self.rejected_by.retain(|id| self.credentials.roster.members.contains_key(id));
+        (!self.rejected_by.is_empty() && take_turn(&mut self.offered_ms, now))
+            .then(|| AgentStep::Offer(std::mem::take(&mut self.rejected_by).into_iter().collect()))
+    }
+
+    /// The sender may have been added and removed while this node was stopped. So its roster is the
+    /// last resort, for when there is no leader and no listed member has a newer one.
+    fn adoption(&mut self) -> Option<AgentStep<K>> {
+        let offer = self.offer.take_if(|_| self.round.has_fetched)?;
+        if self.round.has_fetched_newer {
             return None;
         }
-        self.fetched_ms = Some(now.monotonic_ms);
-        self.round.has_fetched = true;
-        Some(AgentStep::Fetch)
+        let MemberCredentials { id, roster, .. } = &self.credentials;
+        let from = roster.verify_offer::<K>(*id, &offer).ok()?;
+        Some(AgentStep::Adopt { from, roster: Box::new(offer.roster) })
     }
 
     fn save_ca_keys(&mut self) -> AgentStep<K> {
@@ -350,6 +408,7 @@ impl<K: SigningKey> AgentState<K> {
             // The key is saved first, so that the roster lists no key that a crash could lose.
             RotationStep::PublishKey => {
                 self.round.publishes_key = true;
+                self.round.endorses_key = current.can_endorse;
                 Some(AgentStep::SaveNextKey)
             }
             RotationStep::Confirm => Some(AgentStep::Update(RosterChange::Confirm { id })),
@@ -365,15 +424,28 @@ impl<K: SigningKey> AgentState<K> {
             });
         }
         let next = self.credentials.next_key.as_ref().filter(|_| self.round.publishes_key)?;
-        Some(RosterChange::PublishKey { id: self.credentials.id, key: next.public() })
+        Some(RosterChange::PublishKey {
+            id: self.credentials.id,
+            key: next.public(),
+            is_endorsed: self.round.endorses_key,
+        })
     }
+}
+
+/// Returns `true` at most once per [`REQUEST_INTERVAL_MS`].
+fn take_turn(last_ms: &mut Option<u64>, now: AgentTime) -> bool {
+    let is_due = last_ms.is_none_or(|at| now.monotonic_ms >= at + REQUEST_INTERVAL_MS);
+    if is_due {
+        *last_ms = Some(now.monotonic_ms);
+    }
+    is_due
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::member::tests::{START, voter};
     use super::*;
-    use crate::pki::PrivateKey;
+    use crate::pki::{PrivateKey, add_endorsed};
 
     fn members(ids: &[u64]) -> Option<ClusterMembers> {
         Some(ids.iter().map(|id| (*id, true)).collect())
@@ -394,7 +466,7 @@ mod tests {
         replicated: &mut Roster,
         failing: &[&str],
     ) -> String {
-        let mut names = Vec::new();
+        let (mut names, has_leader) = (Vec::new(), role.has_leader);
         agent.begin_round(role);
         while let Some(step) = agent.next_step(START) {
             let debug = format!("{step:?}").replace("Update(", "");
@@ -402,24 +474,35 @@ mod tests {
             let credentials = &mut agent.credentials;
             match step {
                 _ if failing.contains(&&*name) => drop(agent.step_failed()),
+                // Without a leader, nothing new reaches the local database.
+                AgentStep::ReadLocal if !has_leader => {}
                 AgentStep::ReadLocal => credentials.adopt(replicated.clone()),
                 AgentStep::ReadCurrent => {
                     let current = CurrentState {
                         members: members(&[1, 2]),
                         extra_hosts: replicated.extra_hosts.clone(),
                         can_replace_keys: true,
+                        can_endorse: true,
                     };
                     agent.read_current(Some(replicated.clone()), current);
                 }
                 AgentStep::Install => credentials.is_dirty = false,
-                AgentStep::Renew(_) | AgentStep::Fetch => {}
+                AgentStep::Renew(_) | AgentStep::Offer(_) => {}
+                AgentStep::Fetch => {
+                    let roster = replicated.clone();
+                    let response = PeerResponse { roster, certificate: None, ca_keys: Vec::new() };
+                    agent.fetched(response, START);
+                }
+                AgentStep::Adopt { roster, .. } => agent.adopt_offered(*roster),
                 AgentStep::SaveCaKeys(keys) => credentials.ca_keys = keys,
                 AgentStep::CreateCa { .. } => {
                     let (ca, key) = Authority::generate(None).unwrap();
                     agent.created_ca(ca, key);
                 }
                 AgentStep::SaveNextKey => credentials.next_key = PrivateKey::generate().ok(),
-                AgentStep::Update(change) => change.apply(&credentials.roster, replicated),
+                AgentStep::Update(change) => {
+                    change.apply(&credentials.roster, &credentials.key, replicated).unwrap();
+                }
             }
             names.push(name);
         }
@@ -439,6 +522,36 @@ mod tests {
         let (mut agent, mut roster) = started();
         for steps in ["ReadLocal Fetch SaveCaKeys", "ReadLocal"] {
             assert_eq!(run(&mut agent, NodeRole::default(), &mut roster, &[]), steps);
+        }
+    }
+
+    #[test]
+    fn a_rejected_member_offers_its_roster_at_most_once_a_second_even_if_it_leads() {
+        let (mut agent, mut roster) = started();
+        for (rejecting, steps) in [(9, "ReadLocal"), (2, "ReadLocal Offer"), (2, "ReadLocal")] {
+            agent.note_rejections([rejecting]);
+            assert_eq!(run(&mut agent, leader(&[1, 2]), &mut roster, &[]), steps);
+        }
+    }
+
+    #[test]
+    fn an_offer_is_adopted_only_without_a_leader_and_a_newer_roster_of_a_listed_member() {
+        for (role, versions_ahead, is_adopted) in [
+            (NodeRole::default(), 0, true),
+            (NodeRole::default(), 1, false),
+            (follower(), 0, false),
+        ] {
+            let (mut agent, mut listed) = started();
+            let mut roster = Roster { version: 10, ..listed.clone() };
+            let sender = add_endorsed(&mut roster, &agent.credentials.key).public();
+            agent.note_offer(RosterOffer { sender, roster: roster.clone() });
+            listed.version += versions_ahead;
+            for role in [role, NodeRole::default()] {
+                run(&mut agent, role, &mut listed, &[]);
+            }
+            assert_eq!(agent.credentials.roster == roster, is_adopted);
+            run(&mut agent, follower(), &mut listed, &[]);
+            assert_eq!(agent.credentials.roster, listed);
         }
     }
 

@@ -1,5 +1,7 @@
 //! The certificates of clients and nodes, and which of them are nodes.
 
+use std::sync::Arc;
+
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -92,8 +94,8 @@ impl Certificate {
 pub(super) enum Nodes {
     /// Those with one of these names, or all if there are none.
     Named(Vec<String>),
-    /// Those for one of these keys. A former member has the CA's key, so it could sign any name.
-    Enrolled(Vec<PublicKey>),
+    /// Those for one of the roster's keys. A former member has the CA's key, so it could sign any name.
+    Enrolled(Arc<Roster>),
 }
 
 impl Nodes {
@@ -103,7 +105,7 @@ impl Nodes {
             Self::Named(names) => {
                 names.is_empty() || names.iter().any(|name| certificate.has_name(name))
             }
-            Self::Enrolled(keys) => certificate.key().is_some_and(|key| keys.contains(key)),
+            Self::Enrolled(roster) => certificate.key().and_then(|key| roster.id_of(key)).is_some(),
         }
     }
 
@@ -115,8 +117,16 @@ impl Nodes {
 impl AuthStore {
     /// Accepts exactly the members of this roster as nodes.
     pub fn set_members(&mut self, roster: &Roster) {
-        let keys = roster.members.values().flat_map(|it| it.keys().cloned()).collect();
-        self.peers = PeerAuth::Certificates(Nodes::Enrolled(keys));
+        self.peers = PeerAuth::Certificates(Nodes::Enrolled(Arc::new(roster.clone())));
+    }
+
+    /// The roster whose members are accepted. `None` unless the cluster has its own CA.
+    #[must_use]
+    pub fn roster(&self) -> Option<&Roster> {
+        match self.peers.nodes()? {
+            Nodes::Enrolled(roster) => Some(roster),
+            Nodes::Named(_) => None,
+        }
     }
 
     /// The token that has this certificate's key, unless it has expired.
@@ -126,6 +136,6 @@ impl AuthStore {
 
     /// Whether the names in certificates may identify clients. With the cluster's own CA they never do.
     pub(super) fn certifies_clients(&self) -> bool {
-        !matches!(self.peers.nodes(), Some(Nodes::Enrolled(_)))
+        self.roster().is_none()
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{EnrollmentError, Records};
 use crate::agent::ClusterMembers;
-use crate::pki::{Member, PublicKey, Roster, is_certifiable};
+use crate::pki::{Member, PublicKey, Roster, SigningKey, is_certifiable};
 
 /// A machine's request to become a member.
 #[derive(Clone, Debug)]
@@ -119,14 +119,26 @@ impl JoinRequest {
         Ok(remove.into_iter().chain(add).chain([JoinStep::Register(*id)]).collect())
     }
 
-    /// Lists the machine in the roster, and uses up the token.
-    pub fn register(&self, records: &mut Records, id: u64) -> Result<(), EnrollmentError> {
+    /// Lists the machine in the roster, and uses up the token. `signer` is this node's own key, if
+    /// the cluster's feature version has endorsements.
+    pub fn register(
+        &self,
+        records: &mut Records,
+        id: u64,
+        signer: Option<&impl SigningKey>,
+    ) -> Result<(), EnrollmentError> {
         let Records { roster, tokens } = records;
         if !roster.members.get(&id).is_some_and(|it| self.has_registered(it)) {
             let entry = self.roster_entry(roster, id)?;
             tokens.remove(&self.token_hash).ok_or(EnrollmentError::InvalidToken)?;
             roster.members.retain(|id, _| Some(*id) != self.replace);
-            roster.members.insert(id, entry);
+            if roster.members.insert(id, entry).is_none() {
+                // A rotation drops the endorsements, so it must not end before all know this key.
+                roster.confirmed.clear();
+                if let Some(signer) = signer {
+                    roster.endorse(id, self.key.clone(), signer)?;
+                }
+            }
         }
         Ok(())
     }
@@ -142,7 +154,9 @@ mod tests {
     use super::super::records::tests::records_with_token;
     use super::JoinStep::{AddLearner, Register, RemoveMember};
     use super::*;
-    use crate::pki::PrivateKey;
+    use crate::pki::{PrivateKey, RosterOffer};
+
+    const NO_SIGNER: Option<&PrivateKey> = None;
 
     fn request(token_hash: &str) -> JoinRequest {
         JoinRequest {
@@ -164,7 +178,7 @@ mod tests {
             assert_eq!(second.claim(&mut records, highest_id), Err(EnrollmentError::InvalidToken));
         }
         for _ in 0..2 {
-            assert_eq!(first.register(&mut records, 5), Ok(()));
+            assert_eq!(first.register(&mut records, 5, NO_SIGNER), Ok(()));
         }
         assert_eq!(first.is_registered(&records), Ok(true));
         assert_eq!(first.assigned_id(&records.roster), Ok(5));
@@ -177,7 +191,27 @@ mod tests {
         let request = request(&hash);
         request.claim(&mut records, 1).unwrap();
         records.request_rotation();
-        assert_eq!(request.register(&mut records, 2), Err(EnrollmentError::InvalidToken));
+        assert_eq!(
+            request.register(&mut records, 2, NO_SIGNER),
+            Err(EnrollmentError::InvalidToken)
+        );
+    }
+
+    #[test]
+    fn a_new_key_is_endorsed_by_a_member_and_must_be_confirmed_by_all() {
+        let (mut records, hash) = records_with_token();
+        let (request, signer) = (request(&hash), PrivateKey::generate().unwrap());
+        let refused = request.register(&mut records.clone(), 2, Some(&signer));
+        assert!(matches!(refused, Err(EnrollmentError::CannotEndorse(_))), "{refused:?}");
+
+        records.roster.publish_key(1, signer.public());
+        records.roster.confirmed.insert(1);
+        let before = records.roster.clone();
+        request.register(&mut records, 2, Some(&signer)).unwrap();
+        assert!(records.roster.confirmed.is_empty());
+        records.roster.version += 1;
+        let offer = RosterOffer { sender: request.key, roster: records.roster };
+        assert_eq!(before.verify_offer::<PrivateKey>(1, &offer), Ok(2));
     }
 
     #[test]
@@ -186,7 +220,7 @@ mod tests {
         let request = JoinRequest { replace: Some(1), ..request(&hash) };
         let steps = vec![RemoveMember(1), AddLearner(2), Register(2)];
         assert_eq!(request.claim(&mut records, 1), Ok(steps));
-        request.register(&mut records, 2).unwrap();
+        request.register(&mut records, 2, NO_SIGNER).unwrap();
         assert!(records.roster.members.keys().eq(&[2]));
     }
 
@@ -206,7 +240,7 @@ mod tests {
             let before = records.roster.members[&1].clone();
             let key = if uses_next_key { next } else { before.key.clone() };
             let request = JoinRequest { key, ..request(&hash) };
-            request.register(&mut records, 1).unwrap();
+            request.register(&mut records, 1, NO_SIGNER).unwrap();
             assert!(records.roster.members[&1].keys().eq(before.keys()));
             assert_eq!(request.is_registered(&records), Ok(true));
         }

@@ -6,6 +6,7 @@ mod join;
 mod provisional;
 mod records;
 
+use crate::pki::PkiError;
 pub use creator::Creator;
 pub use join::{JoinRequest, JoinStep};
 pub use provisional::provisional_chain;
@@ -18,6 +19,8 @@ pub enum EnrollmentError {
     NoCa,
     #[error("this node does not have the CA's key; if no voter has, run `mmapctl ca rotate`")]
     NoCaKey,
+    #[error("{0}; try another member")]
+    CannotEndorse(String),
     #[error("{actual} join tokens exceed the limit of {limit}")]
     TooManyTokens { limit: u64, actual: u64 },
     #[error("no valid join token has this ID")]
@@ -44,4 +47,10 @@ pub enum EnrollmentError {
          directory, or stop that member first to move it"
     )]
     Duplicate { id: u64, url: String },
+}
+
+impl From<PkiError> for EnrollmentError {
+    fn from(error: PkiError) -> Self {
+        Self::CannotEndorse(error.to_string())
+    }
 }

@@ -88,6 +88,7 @@ impl Records {
         let before = records.roster.clone();
         let result = change(&mut records)?;
         records.roster.advance();
+        records.roster.prune_endorsements();
         records.roster.version += u64::from(records.roster != before);
         records.encode(rows);
         Ok(result)

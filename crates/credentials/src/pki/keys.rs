@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
 use rustls::SignatureScheme;
 use rustls::crypto::ring::default_provider;
@@ -49,15 +49,6 @@ impl PublicKey {
         self.pin().map(|byte| format!("{byte:02x}")).concat()
     }
 
-    /// Whether `signature` is the result of [`PrivateKey::sign_message`] with this key.
-    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
-        let schemes = default_provider().signature_verification_algorithms.mapping.iter();
-        schemes
-            .filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256)
-            .flat_map(|(_, algorithms)| *algorithms)
-            .any(|it| it.verify_signature(&self.0, message, signature).is_ok())
-    }
-
     /// A CA's name is derived from its key, so signing needs only the key.
     fn ca_params(&self) -> CertificateParams {
         let mut params = CertificateParams::default();
@@ -95,6 +86,34 @@ impl From<PublicKey> for String {
     }
 }
 
+/// A private key. The simulator substitutes keys that need no cryptography.
+pub trait SigningKey: Clone {
+    fn public(&self) -> PublicKey;
+
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, PkiError>;
+
+    /// Whether `signature` is the result of [`Self::sign`] with the private half of `key`.
+    fn verify(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool;
+}
+
+impl SigningKey for PrivateKey {
+    fn public(&self) -> PublicKey {
+        Self::public(self)
+    }
+
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, PkiError> {
+        Ok(rcgen::SigningKey::sign(&*self.0, message)?)
+    }
+
+    fn verify(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
+        let schemes = default_provider().signature_verification_algorithms.mapping.iter();
+        schemes
+            .filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256)
+            .flat_map(|(_, algorithms)| *algorithms)
+            .any(|it| it.verify_signature(&key.0, message, signature).is_ok())
+    }
+}
+
 /// The key of a member or a CA.
 #[derive(Clone)]
 pub struct PrivateKey(Arc<KeyPair>);
@@ -129,10 +148,6 @@ impl PrivateKey {
         PublicKey(self.0.der_bytes().to_vec())
     }
 
-    pub(super) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, PkiError> {
-        Ok(self.0.sign(message)?)
-    }
-
     pub(super) fn sign_ca(&self, key: &PublicKey) -> Result<String, PkiError> {
         self.sign_for(key.ca_params(), key, CA_VALIDITY)
     }
@@ -149,15 +164,6 @@ impl PrivateKey {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, key, lifetime)
-    }
-
-    fn sign(
-        &self,
-        params: CertificateParams,
-        key: &PublicKey,
-        lifetime: Duration,
-    ) -> Result<String, PkiError> {
         let now = Duration::from_secs(UnixTime::now().as_secs());
         self.sign_for(params, key, now.saturating_sub(CLOCK_SKEW)..now + lifetime.min(LIFETIME_MAX))
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Hosts, PkiError, PrivateKey, PublicKey, certifiable_host, host_of};
+use super::{Endorsement, Hosts, PkiError, PrivateKey, PublicKey, certifiable_host, host_of};
 
 /// Clients that trust a CA from up to this many rotations ago can still connect.
 const CHAIN_MAX: usize = 3;
@@ -37,6 +37,9 @@ pub struct Roster {
     /// For each cluster that this one has replaced, a proof that its CA has signed. Newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succession: Vec<String>,
+    /// Who vouched for the keys that were added since the last CA rotation. Needs feature version 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endorsements: Vec<Endorsement>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -137,6 +140,7 @@ impl Roster {
             replaces_keys: false,
             extra_hosts: None,
             succession: Vec::new(),
+            endorsements: Vec::new(),
         }
     }
 
@@ -245,15 +249,18 @@ impl Roster {
             Some(Rotation::Distributing(next)) => {
                 Some(Rotation::Retiring(std::mem::replace(&mut self.ca, next)))
             }
-            Some(Rotation::Retiring(_)) | None => {
+            Some(Rotation::Retiring(_)) => {
                 self.retire_keys();
                 None
             }
+            None => None,
         };
     }
 
+    /// Every member has confirmed a roster with all keys, so none needs the endorsements any more.
     fn retire_keys(&mut self) {
         self.replaces_keys = false;
+        self.endorsements.clear();
         for member in self.members.values_mut() {
             if let Some(next) = member.next_key.take() {
                 member.key = next;
@@ -282,7 +289,7 @@ pub(super) mod tests {
     #[test]
     fn a_roster_without_key_rotation_has_only_the_fields_of_0_3_0() {
         let json = roster_of(&[PrivateKey::generate().unwrap().public()]).0.encode();
-        for field in ["next_key", "replaces_keys", "extra_hosts", "succession"] {
+        for field in ["next_key", "replaces_keys", "extra_hosts", "succession", "endorsements"] {
             assert!(!json.contains(field), "{json}");
         }
     }

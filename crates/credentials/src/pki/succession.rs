@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{PkiError, PrivateKey, Roster};
+use super::{PkiError, PrivateKey, Roster, SigningKey};
 
 /// Up to this many earlier clusters have a proof, and may have a second item, `PROOF@LAST_ENTRY`.
 /// The proofs come first, because release 0.5.0 reads only this many items.
@@ -31,7 +31,7 @@ impl Roster {
         ca_key: &PrivateKey,
         last_entry: Option<u64>,
     ) -> Result<Vec<String>, PkiError> {
-        let proof = STANDARD.encode(ca_key.sign_message(statement(&self.cluster).as_bytes())?);
+        let proof = STANDARD.encode(ca_key.sign(statement(&self.cluster).as_bytes())?);
         let entry = last_entry.map(|index| format!("{proof}@{index}"));
         let items = [proof].into_iter().chain(entry).chain(self.succession.clone());
         let (entries, proofs): (Vec<_>, Vec<_>) = items.partition(|it| it.contains('@'));
@@ -43,7 +43,8 @@ impl Roster {
     pub fn verify_succession(&self, items: &[String]) -> Option<Succession> {
         let statement = statement(&self.cluster);
         let is_valid = |signature: Vec<u8>| {
-            self.authorities().any(|ca| ca.key.verifies(statement.as_bytes(), &signature))
+            self.authorities()
+                .any(|ca| PrivateKey::verify(&ca.key, statement.as_bytes(), &signature))
         };
         let proof =
             items.iter().take(PROOFS_MAX).find(|it| STANDARD.decode(it).is_ok_and(is_valid))?;

@@ -23,11 +23,11 @@ use super::access_log::RequestLog;
 use super::cluster::ClusterHeaders;
 use super::policy::{Audience, Policy};
 use super::problem::{Advice, HttpError, ToProblem, name_unreachable, write_problem};
-use super::{activity, authenticate, numbered};
+use super::{activity, authenticate, numbered, peer};
 use crate::connection::{Arrival, CutHead, Endpoint, ResponseFuture, head_bytes};
 use api::answers::Problem;
 use credentials::auth::{AuthStore, Caller, Permission, Verb};
-use replica::node::{RELAYED, wall_ms};
+use replica::node::{RELAYED, ROSTER, wall_ms};
 use service::admission::{Class, TenantId, limit_reached};
 use service::audit::{AuditRecord, AuditedRequest, Ending};
 use service::{ApiError, Origin, Replay, RequestContext, admission, auth};
@@ -189,6 +189,8 @@ struct Exchange {
     is_measured: bool,
     has_credentials: bool,
     has_certificate: bool,
+    /// The version of this node's roster, if the caller is a peer that it does not list.
+    unlisted_in: Option<u64>,
 }
 
 impl Exchange {
@@ -206,6 +208,7 @@ impl Exchange {
             is_measured: false,
             has_credentials: request.headers().contains_key(header::AUTHORIZATION),
             has_certificate: authenticate::has_token_certificate(request),
+            unlisted_in: None,
         }
     }
 
@@ -215,6 +218,9 @@ impl Exchange {
         let arrival = request.extensions().get::<Arrival>();
         let audit = |why| self.log.refused(request, why);
         let caller = self.route.authenticate(&access, request, arrival, &audit);
+        if self.route.policy.audience == Audience::Peers {
+            self.unlisted_in = peer::note_if_unlisted(&self.route.context, &access, request);
+        }
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
@@ -293,6 +299,7 @@ impl Exchange {
             is_measured,
             has_credentials,
             has_certificate,
+            unlisted_in,
         } = self;
         let (context, origin, status) = (&route.context, origin.as_ref(), response.status());
         let now = Instant::now();
@@ -344,6 +351,9 @@ impl Exchange {
         }
         let headers = response.headers_mut();
         headers.insert(REQUEST_ID, id);
+        if let Some(version) = unlisted_in {
+            headers.insert(ROSTER, version.into());
+        }
         // Without `Cache-Control`, caches may choose their own expiry.
         let mut caching = NO_CACHE;
         if learns_revision && status != StatusCode::UNAUTHORIZED {

@@ -14,6 +14,7 @@ pub mod layer;
 pub mod lazy_body;
 pub mod list_cursor;
 pub mod parameters;
+pub mod peer;
 pub mod policy;
 pub mod prefer;
 pub mod problem;

@@ -52,8 +52,8 @@ pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
-    AUTHOR, CLUSTER, PROCESS, RELAYED, RelayError, Relayed, STRANGER, Sender, TransferError,
-    WriteReceipt, refusal_headers, refusal_in,
+    AUTHOR, CLUSTER, PROCESS, RELAYED, ROSTER, RelayError, Relayed, STRANGER, Sender,
+    TransferError, WriteReceipt, refusal_headers, refusal_in,
 };
 use crate::tasks;
 use settings::Config;

@@ -8,6 +8,7 @@ use client::{ConnectFailure, Names};
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
+use super::ROSTER;
 use super::window::Window;
 use crate::platform::with_user_timeout;
 use credentials::Credentials;
@@ -156,11 +157,19 @@ impl Dialer {
             Some(identity) if identity.also_plain() => url.to_owned(),
             Some(_) => url.replacen("http://", "https://", 1),
         };
-        let request = self.client().request(method, url);
+        let mut request = self.client().request(method, url);
+        if let Some(version) = self.roster_version() {
+            request = request.header(ROSTER, version);
+        }
         match self.access.current().credentials() {
             Some(credentials) => request.header(AUTHORIZATION, credentials),
             None => request,
         }
+    }
+
+    /// `None` unless the cluster has its own CA.
+    pub(super) fn roster_version(&self) -> Option<u64> {
+        self.access.current().roster().map(|it| it.version)
     }
 
     pub(super) fn post(&self, url: impl AsRef<str>) -> RequestBuilder {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -20,6 +21,7 @@ use tokio::sync::mpsc;
 use super::connection::Connection;
 use super::dialer::{Dialer, describe};
 use super::process::refusal_in;
+use super::roster::{explain_rejection, roster_version_in};
 use super::window::Window;
 use super::{Channel, Lost, PacketParts};
 use crate::repoll::SharedTask;
@@ -83,6 +85,8 @@ pub(super) struct Link {
     votes: Dialer,
     /// The errors since the peer last responded, the newest last. Each is logged once.
     errors: Mutex<Vec<String>>,
+    /// The peer has responded with 401.
+    has_rejected: AtomicBool,
 }
 
 impl Link {
@@ -94,6 +98,7 @@ impl Link {
             windows,
             votes: client.separate(),
             errors: Mutex::default(),
+            has_rejected: AtomicBool::new(false),
         }
     }
 
@@ -103,6 +108,11 @@ impl Link {
 
     pub(super) fn last_error(&self) -> Option<String> {
         self.errors().last().cloned()
+    }
+
+    /// The peer, if it has responded with 401 since the last call.
+    pub(super) fn take_rejection(&self) -> Option<NodeId> {
+        self.has_rejected.swap(false, Ordering::Relaxed).then_some(self.peer)
     }
 
     fn failed(&self, url: &str, error: String) {
@@ -121,17 +131,6 @@ impl Link {
         if !std::mem::take(&mut *self.errors()).is_empty() {
             telemetry::log!(INFO, peer = %self.peer, "peer is reachable again");
         }
-    }
-}
-
-/// Why a peer rejected a request.
-fn rejection(status: StatusCode) -> String {
-    if status == StatusCode::MISDIRECTED_REQUEST {
-        "another node responds at its address".to_owned()
-    } else if status == StatusCode::CONFLICT {
-        "it refuses this process, because another one responds as this node".to_owned()
-    } else {
-        format!("it responds with {status}")
     }
 }
 
@@ -185,8 +184,9 @@ impl Lane {
         self.link.votes.post(format!("{url}/v1/raft/{route}")).headers(self.introduction.clone())
     }
 
-    /// Reports it if the request was rejected by another cluster, or as that of a copy.
-    fn report_rejection(&self, headers: &HeaderMap) {
+    /// Returns why the peer rejected a request. Reports it if the peer belongs to another cluster,
+    /// takes this process for a copy, or does not know this node's key.
+    fn rejected(&self, status: StatusCode, headers: &HeaderMap) -> String {
         if let Some(refusal) = refusal_in(headers) {
             self.lost.refused(refusal);
         }
@@ -194,6 +194,17 @@ impl Lane {
         let cluster = cluster.and_then(|id| u128::from_str_radix(id, 16).ok());
         if let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) {
             self.lost.other_cluster(cluster);
+        }
+        match (status, self.link.votes.roster_version()) {
+            (StatusCode::MISDIRECTED_REQUEST, _) => "another node responds at its address".into(),
+            (StatusCode::CONFLICT, _) => {
+                "it refuses this process, because another one responds as this node".into()
+            }
+            (StatusCode::UNAUTHORIZED, Some(own)) => {
+                self.link.has_rejected.store(true, Ordering::Relaxed);
+                explain_rejection(own, roster_version_in(headers))
+            }
+            _ => format!("it responds with {status}"),
         }
     }
 
@@ -237,10 +248,11 @@ impl Lane {
             let body = reqwest::Body::wrap(StreamBody(shared.clone()));
             let url = self.next_url(failures);
             let request = self.request(url, "append").body(body);
-            let status = tokio::select! {
+            let rejection = tokio::select! {
                 result = connection.send(request, self.link.votes.certificates.now()) => {
-                    let response = result.map_err(|error| describe(&*error));
-                    response.inspect(|it| self.report_rejection(it.headers())).map(|it| it.status())
+                    result.map_err(|error| describe(&*error)).map(|it| {
+                        (!it.status().is_success()).then(|| self.rejected(it.status(), it.headers()))
+                    })
                 }
                 bytes = hangs(&shared, network) => {
                     network.hung(bytes);
@@ -249,19 +261,18 @@ impl Lane {
             };
             let Some((rest, unsent, progress)) = reclaim(&shared) else { return };
             (queue, next) = (rest, unsent);
-            let is_refused = status.as_ref().is_ok_and(|status| !status.is_success());
+            let is_refused = matches!(rejection, Ok(Some(_)));
             failures = if progress.taken_at.is_some() && !is_refused { 0 } else { failures + 1 };
-            match (status, progress.ended_at) {
-                (Err(error), _) => self.link.failed(url, error),
-                (Ok(status), _) if is_refused => self.link.failed(url, rejection(status)),
+            match (rejection, progress.ended_at) {
+                (Err(error) | Ok(Some(error)), _) => self.link.failed(url, error),
                 // The peer has read everything.
-                (Ok(_), Some(ended_at)) => {
+                (Ok(None), Some(ended_at)) => {
                     network.delivered(progress.bytes, ended_at.elapsed());
                     self.link.succeeded();
                     continue;
                 }
                 // The peer shuts down.
-                (Ok(_), None) => {}
+                (Ok(None), None) => {}
             }
             next = None;
             connection.close();
@@ -284,8 +295,7 @@ impl Lane {
                 match request.send().await {
                     Err(error) => self.link.failed(url, describe(&error)),
                     Ok(response) if !response.status().is_success() => {
-                        self.report_rejection(response.headers());
-                        self.link.failed(url, rejection(response.status()));
+                        self.link.failed(url, self.rejected(response.status(), response.headers()));
                     }
                     Ok(response) => {
                         self.link.succeeded();

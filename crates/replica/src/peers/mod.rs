@@ -27,6 +27,7 @@ mod lane;
 mod lost_keys;
 mod probe;
 mod process;
+mod roster;
 mod snapshot;
 mod window;
 
@@ -46,6 +47,7 @@ pub use handover::{decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
 pub use process::{PROCESS, refusal_headers, refusal_in};
+pub use roster::ROSTER;
 pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split_head};
 
 use crate::repoll::SharedTask;
@@ -144,6 +146,7 @@ pub struct Sender {
     pub url: Option<String>,
     pub version: String,
     pub process: Option<Process>,
+    pub roster_version: Option<u64>,
 }
 
 impl Sender {
@@ -156,6 +159,7 @@ impl Sender {
             url: header(SENDER_URL).filter(is_valid).map(str::to_owned),
             version: header(SENDER_VERSION).filter(is_short).unwrap_or(ASSUMED_VERSION).to_owned(),
             process: process::process_in(headers),
+            roster_version: roster::roster_version_in(headers),
         }
     }
 
@@ -320,6 +324,12 @@ impl Peers {
     #[must_use]
     pub fn last_error(&self, id: NodeId) -> Option<String> {
         self.peer(id)?.link.last_error()
+    }
+
+    /// The peers that have responded with 401 since the last call.
+    #[must_use]
+    pub fn take_rejections(&self) -> Vec<NodeId> {
+        self.all().iter().filter_map(|peer| peer.link.take_rejection()).collect()
     }
 
     /// Whether the machine of `id` refuses connections, so that no process listens there.

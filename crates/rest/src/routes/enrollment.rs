@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
+use serde::de::DeserializeOwned;
 
 use super::operator::read_operation;
 use crate::declared::{Declared, routes};
@@ -12,16 +13,19 @@ use api::enrollment::{
 };
 use api::moment::format_time;
 use credentials::auth::{Permission, Verb};
+use credentials::pki::RosterOffer;
 use mmapd_http::request::parameters::{Waiting, query};
 use mmapd_http::request::policy::{Audience, PeerPort};
 use mmapd_http::request::problem::HttpError;
-use mmapd_http::request::{extract, json_body};
+use mmapd_http::request::{extract, json_body, peer};
 use replica::node::RELAYED;
 use service::enrollment::{self, PeerCredentials, TOKEN_TTL, token_hash, token_id};
 use service::{Reader, RequestContext};
 
-/// The largest enrollment request. It is read before the caller is authenticated.
+/// The largest enrollment request.
 const ENROLLMENT_MAX: u64 = 16 << 10;
+/// The largest offered roster. The longest chains of 40 members fit.
+const ROSTER_MAX: u64 = 256 << 10;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -32,6 +36,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::cluster(routes!(ca)).needing_leader(),
         Declared::cluster(routes!(rotate)).needing_leader(),
         Declared::other(routes!(peer_credentials)).needing_leader().serving(Audience::Peers),
+        Declared::cluster(routes!(offer_roster)).serving(Audience::Everyone),
         Declared::other(routes!(succession))
             .serving(Audience::Everyone)
             .on_peer_port(PeerPort::All),
@@ -129,7 +134,7 @@ async fn revoke_token(
     ),
 )]
 async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enrolled>, HttpError> {
-    let request = read_enrollment(&context, request).await?;
+    let request = read_public(&context, request, ENROLLMENT_MAX).await?;
     Ok(Json(enrollment::enroll(&context, request).await?))
 }
 
@@ -152,18 +157,20 @@ async fn check_enrollment(
     request: Request,
 ) -> Result<StatusCode, HttpError> {
     let is_relayed = request.headers().contains_key(RELAYED);
-    let request = read_enrollment(&context, request).await?;
+    let request = read_public(&context, request, ENROLLMENT_MAX).await?;
     enrollment::check_enrollment(&context, request, is_relayed).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn read_enrollment(
+/// Reads the body of a caller that is not authenticated yet.
+async fn read_public<T: DeserializeOwned>(
     context: &RequestContext,
     request: Request,
-) -> Result<Enrollment, HttpError> {
+    limit: u64,
+) -> Result<T, HttpError> {
     let (head, body) = request.into_parts();
     query::<()>(&head.uri)?;
-    let body = extract::body(&head.headers, body, ENROLLMENT_MAX, &context.config.http).await?;
+    let body = extract::body(&head.headers, body, limit, &context.config.http).await?;
     Ok(json_body::json(&body)?)
 }
 
@@ -216,9 +223,32 @@ async fn peer_credentials(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<PeerCredentials>, HttpError> {
-    let sender = super::raft::sender(&context, request.headers());
+    let sender = peer::sender(&context, request.headers());
     context.allow_peer()?.admit_peer(&sender).await?;
     Ok(Json(enrollment::for_peer(&context).await?))
+}
+
+/// Offer a newer roster
+///
+/// A member sends its roster to a peer that has rejected its key. The peer adopts it if it has no
+/// leader, and if a chain of signatures leads from a member that it lists to the key of the sender's
+/// certificate. The cluster's CA must have signed that certificate.
+#[utoipa::path(
+    post, path = "/v1/cluster/roster", operation_id = "offerRoster", tag = "raft (internal)",
+    request_body(content = Object, content_type = "application/json"),
+    responses(
+        (status = 202, description = "the node adopts the roster, unless a member that it lists has a newer one than its own"),
+        (status = 401, description = "`unauthenticated`: the sender has no certificate of the cluster's CA"),
+        (status = 409, description = "`conflict`: the node has a leader, already accepts the sender, or cannot verify the chain"),
+        (status = 413, description = "`too-large`"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+    ),
+)]
+async fn offer_roster(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    let sender = enrollment::admit_offer(&context, peer::certified_key(&request))?;
+    let roster = read_public(&context, request, ROSTER_MAX).await?;
+    enrollment::receive_offer(&context, RosterOffer { sender, roster })?;
+    Ok(StatusCode::ACCEPTED)
 }
 
 /// Prove that this cluster has replaced others

@@ -13,11 +13,12 @@ use crate::declared::{Declared, routes};
 use api::settings::BackupProbe;
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::{parameters, query};
+use mmapd_http::request::peer::sender;
 use mmapd_http::request::policy::Audience;
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::{extract, json_body};
 use replica::node::{
-    CLUSTER, FORWARDED_MAX, PROCESS, PeerError, STRANGER, Sender, refusal_headers, refusal_in,
+    CLUSTER, FORWARDED_MAX, PROCESS, PeerError, STRANGER, refusal_headers, refusal_in,
 };
 use service::{ApiError, RequestContext, admission};
 
@@ -163,11 +164,6 @@ pub(crate) async fn reach(
     };
     service::reachability::confirm(&context, from, to).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.
-pub(super) fn sender(context: &RequestContext, headers: &HeaderMap) -> Sender {
-    Sender::read(headers, |url| context.config.allows_url(&context.certificates, url))
 }
 
 /// Identify this process

@@ -1,8 +1,9 @@
-//! Join tokens and the cluster's CA. Each node acts on these records in `cli/managed/agent.rs`.
+//! Join tokens and the cluster's CA. Each node acts on these records in `server/managed/agent.rs`.
 
 mod enroll;
 mod reachability;
 mod records;
+mod unlisted;
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub use reachability::unreachable_reason;
 pub use records::{read_records, store_records, stored_roster, update_records};
 use replica::node::{Consistency, NodeId, wall_ms};
 use state::View;
+pub(crate) use unlisted::newer_members_hint;
+pub use unlisted::{admit_offer, note_unlisted, receive_offer};
 
 pub const TOKEN_TTL: Duration = Duration::from_hours(1);
 const TOKEN_TTL_MAX: Duration = Duration::from_hours(30 * 24);

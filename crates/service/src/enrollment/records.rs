@@ -69,7 +69,7 @@ impl From<EnrollmentError> for ApiError {
         let message = error.to_string();
         match error {
             EnrollmentError::NoCa => Self::Unprocessable(message),
-            EnrollmentError::NoCaKey => Self::Draining(message),
+            EnrollmentError::NoCaKey | EnrollmentError::CannotEndorse(_) => Self::Draining(message),
             EnrollmentError::InvalidToken => Self::Forbidden(message),
             EnrollmentError::UnusableUrl(_) => Self::BadRequest(message),
             EnrollmentError::NoSuchToken

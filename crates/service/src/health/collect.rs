@@ -18,7 +18,6 @@ use crate::{ApiError, RequestContext, cluster, member_names};
 use api::answers::{ClusterBody, Role};
 use api::health::Health;
 use credentials::auth::{Expiring, ExpiringKind, LastUses, Permission, RestoredAccess, Verb};
-use replica::node::bootstrap::recovery_hint;
 use replica::node::{NodeId, wall_ms};
 use settings::cluster::{decode, is_usable};
 use state::events::{RECOVER_SETTING, RESTORED_ACCESS};
@@ -77,7 +76,7 @@ async fn facts(context: &RequestContext) -> Facts {
         }
     }
     let stored = stored_facts(context, activity).map_err(|error| error.detail());
-    let recovery_hint = recovery_hint(&context.handle, &context.config);
+    let recovery_hint = cluster::outage_hint(context);
     let joint = context.handle.status().joint.clone();
     Facts { local, joint, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
 }

@@ -46,9 +46,7 @@ pub(super) fn inherit(
     let stored = stored.ok_or_else(|| {
         conflict("`mmapd init` did not create this cluster; pass --config instead of --dir and --advertise")
     })?;
-    // A member also fetches the roster from its peers, so its file can be ahead of its log.
-    let is_newer = |it: &Roster| it.cluster == stored.cluster && it.version > stored.version;
-    let roster = files::read_roster(&setup.tls)?.filter(is_newer).unwrap_or(stored);
+    let roster = files::newest_roster(&setup.tls, stored)?;
     let ca_key = key_of(keys, &roster.ca);
     if ca_key.is_none() && !keys.is_empty() {
         return Err(conflict(

@@ -5,7 +5,7 @@
 //! Checked once the faults have ended: the rotation finishes, and the roster and the certificates
 //! have the members' addresses and the extra hosts.
 //!
-//! Trust is checked, but it does not filter Raft's packets. Certificates and join tokens use the
+//! Each node's roster filters Raft's packets and snapshots. Certificates and join tokens use the
 //! true time, because the nodes' wall clocks are wrong by years. Trust ignores the expiry of a
 //! certificate, which is checked only at the end.
 
@@ -14,8 +14,9 @@ mod enrollment;
 mod extra_hosts;
 mod pki;
 mod rotation;
+mod unlisted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use credentials::pki::{PublicKey, Roster};
 
@@ -44,6 +45,10 @@ pub(crate) struct ManagedReport {
     pub(crate) token_races: u64,
     /// Requests of machines that an earlier attempt had registered.
     pub(crate) join_retries: u64,
+    /// Rosters that a node has adopted from a member which it did not list.
+    pub(crate) adoptions: u64,
+    /// Rosters that an operator has copied to such a node.
+    pub(crate) copied_rosters: u64,
 }
 
 impl ManagedReport {
@@ -57,6 +62,8 @@ impl ManagedReport {
         self.host_changes += other.host_changes;
         self.token_races += other.token_races;
         self.join_retries += other.join_retries;
+        self.adoptions += other.adoptions;
+        self.copied_rosters += other.copied_rosters;
     }
 
     /// Fails if a long run has missed one of the situations.
@@ -76,6 +83,8 @@ pub(super) struct Managed {
     machines: BTreeMap<usize, Machine>,
     /// The key of the machine that each join token has admitted, by the token's hash.
     admitted: BTreeMap<String, PublicKey>,
+    /// The members that joined before the feature version had endorsements.
+    unendorsed: BTreeSet<u64>,
     /// The newest roster that a linearizable read has returned.
     newest: Option<Roster>,
     /// How many operators have work left.

@@ -452,6 +452,9 @@ impl Sim {
             }
             Err(error) => return Err(Violation(format!("a packet of ours is not one: {error}"))),
         };
+        if self.nodes[node].core.is_some() && !self.roster_admits(node, node_of(packet.from.0))? {
+            return Ok(());
+        }
         if self.chaos && self.rng.below(2) == 0 && begins_rules(&packet.frames) {
             // Somewhere between the promise of the database and the sync of the log.
             let ops = self.nodes[node].disk.op_count() + self.rng.below(12);
@@ -477,7 +480,11 @@ impl Sim {
             Happening::SnapshotSent { node: from, lifetime: from_life, to, installed: None };
         // Its header would say so, and be refused.
         let is_too_new = pinned.state().rules > self.nodes[node].rules;
-        if self.nodes[node].core.is_none() || self.cut[from][node] || is_too_new {
+        if self.nodes[node].core.is_none()
+            || self.cut[from][node]
+            || is_too_new
+            || !self.roster_admits(node, from)?
+        {
             self.later(10_000, failed);
             return Ok(());
         }

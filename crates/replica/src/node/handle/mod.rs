@@ -226,6 +226,18 @@ impl Handle {
         self.status().members.iter().filter_map(|member| error(member.id)).collect()
     }
 
+    /// The peers that have rejected this node's key since the last call.
+    #[must_use]
+    pub fn take_rejections(&self) -> Vec<NodeId> {
+        self.shared.peers.take_rejections()
+    }
+
+    /// Whether this is the ID of the node's cluster.
+    #[must_use]
+    pub fn is_cluster(&self, id: u128) -> bool {
+        id == self.shared.us.cluster
+    }
+
     /// Prepares a watch that has been admitted.
     #[must_use]
     pub fn watch(&self, admission: Arc<dyn WatchAdmission>) -> WatchPermit {

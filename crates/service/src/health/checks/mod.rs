@@ -42,7 +42,7 @@ pub(super) struct Facts {
     /// The other members, with a predicate such as "is unreachable".
     pub(super) failures: BTreeMap<u64, String>,
     pub(super) listed: Vec<ListedNode>,
-    /// With automatic membership, the value of `cluster.recover` and when to use it.
+    /// What to do if there is no leader, unless that is `mmapd recover`.
     pub(super) recovery_hint: Option<String>,
     /// Or why the node's database cannot be read.
     pub(super) stored: Result<StoredFacts, String>,

@@ -3,11 +3,12 @@
 
 use std::rc::Rc;
 
-use credentials::agent::{MemberCertificate, SigningKey, SigningRequest, key_of};
+use credentials::agent::{MemberCertificate, SigningRequest, key_of};
 use credentials::enrollment::{Creator, EnrollmentError, JoinRequest, JoinStep, token_hash};
-use credentials::pki::{Hosts, Roster, Rotation};
+use credentials::pki::{Hosts, Roster, Rotation, SigningKey};
 use engine::MemberChange;
 use raft::types::NodeId;
+use state::rules;
 
 use super::catalog::{self, change_members};
 use super::pki::{Identity, Machine, SimKey, sign};
@@ -19,7 +20,9 @@ use crate::cluster::{Happening, Sim, true_wall_ms};
 /// Hands out one join token at a time until the faults end.
 pub(super) async fn operate(task: Task) {
     while task.is_chaos() {
-        if task.below(3) == 0 {
+        // While a voter is absent, no rotation ends, and the quorum cannot spare a member to replace.
+        let has_absentee = task.with(|sim| !sim.dead.is_empty()).await;
+        if task.below(3) == 0 && !has_absentee {
             wait_for_rotation(&task).await;
         }
         let has_free_id = task.with(|sim| {
@@ -28,6 +31,13 @@ pub(super) async fn operate(task: Task) {
         let token = if has_free_id.await { create_token(&task).await } else { None };
         let spare = task.choose(&task.with(|sim| sim.spare_voters()).await);
         match (token, spare) {
+            (Some(hash), Some(id)) if has_absentee => {
+                redeem(&task, hash, None).await;
+                let has_grown = task.with(|sim| sim.ruling().voters.len() > 3).await;
+                if has_grown && task.below(2) == 0 {
+                    remove(&task, id).await;
+                }
+            }
             (Some(hash), _) => redeem(&task, hash, spare.filter(|_| task.below(5) > 0)).await,
             (None, Some(id)) if task.below(40) == 0 => remove(&task, id).await,
             (None, _) => {}
@@ -174,7 +184,8 @@ async fn enroll(
         {
             return Some(Err(EnrollmentError::StillRunning(old)));
         }
-        or_reject!(admit(task, node, &request, state.highest_id).await?);
+        let can_endorse = state.rules >= rules::ENDORSEMENTS;
+        or_reject!(admit(task, node, &request, state.highest_id, can_endorse).await?);
     }
     let roster = catalog::read(task, node).await?.roster()?;
     let id = or_reject!(request.assigned_id(&roster));
@@ -195,6 +206,7 @@ async fn admit(
     node: usize,
     request: &JoinRequest,
     highest_id: u64,
+    can_endorse: bool,
 ) -> Option<Result<(), EnrollmentError>> {
     let mut has_token = false;
     let claimed = catalog::update(task, node, |records| {
@@ -218,7 +230,15 @@ async fn admit(
                 record_admission(task, request).await;
             }
             JoinStep::Register(id) => {
-                or_reject!(catalog::update(task, node, |it| request.register(it, id)).await?);
+                let own = task.with(move |sim| {
+                    sim.managed.unendorsed.extend((!can_endorse).then_some(id));
+                    Some(sim.identity(node)?.key.clone())
+                });
+                let own = own.await;
+                let signer = own.as_ref().filter(|_| can_endorse);
+                or_reject!(
+                    catalog::update(task, node, |it| request.register(it, id, signer)).await?
+                );
                 record_admission(task, request).await;
             }
         }

@@ -1,18 +1,18 @@
 //! Keys and certificates without cryptography, which would be slow and random; the files that hold
 //! them; and the check that members trust each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use credentials::agent::{
-    ConfiguredHosts, MemberCertificate, MemberCredentials, SigningKey, SigningRequest,
+use credentials::agent::{ConfiguredHosts, MemberCertificate, MemberCredentials, SigningRequest};
+use credentials::pki::{
+    Authority, Hosts, Member, PkiError, PublicKey, Roster, RosterOffer, SigningKey,
 };
-use credentials::pki::{Authority, Hosts, Member, PublicKey, Roster};
 use credentials::stored::Credential;
 
 use super::{CLUSTER, id_of, node_of};
 use crate::cluster::tasks::Task;
-use crate::cluster::{Sim, true_wall_ms};
+use crate::cluster::{Sim, fold, true_wall_ms};
 
 /// Short enough that every run renews certificates.
 const LIFETIME: Duration = Duration::from_secs(24);
@@ -52,6 +52,20 @@ impl SigningKey for SimKey {
     fn public(&self) -> PublicKey {
         self.public.clone()
     }
+
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, PkiError> {
+        Ok(signature(&self.public, message))
+    }
+
+    fn verify(key: &PublicKey, message: &[u8], signed: &[u8]) -> bool {
+        signature(key, message) == signed
+    }
+}
+
+/// Anybody could compute it, but no simulated node tries.
+fn signature(key: &PublicKey, message: &[u8]) -> Vec<u8> {
+    let bytes = key.pin().into_iter().chain(message.iter().copied());
+    bytes.fold(0, |hash, byte| fold(hash, &[byte.into()])).to_le_bytes().into()
 }
 
 /// The URL that a managed node would have in place of this simulated address.
@@ -79,28 +93,46 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn accepts(&self, peer: &Self) -> bool {
-        let key = peer.key.public();
-        peer.certificate.key.as_ref() == Some(&key)
-            && self.roster.id_of(&key).is_some()
+        self.trusts(peer) && self.lists(peer)
+    }
+
+    /// Whether the peer's certificate passes the TLS handshake.
+    pub(super) fn trusts(&self, peer: &Self) -> bool {
+        peer.certificate.key.as_ref() == Some(&peer.key.public)
             && self.roster.authorities().any(|ca| ca.has_issued(&peer.certificate.pem))
+    }
+
+    pub(super) fn lists(&self, peer: &Self) -> bool {
+        self.roster.id_of(&peer.key.public).is_some()
     }
 }
 
 pub(super) struct Machine {
     /// The files, which survive a crash.
-    saved: Identity,
+    pub(super) saved: Identity,
     next_key: Option<SimKey>,
     pub(super) ca_keys: Vec<SimKey>,
     /// The version of its first roster. Older rosters need not list this machine.
     first_version: u64,
     /// The node's lifetime in which the agent last started, and what that agent has activated.
     pub(super) active: Option<(u64, Identity)>,
+    /// What the agent takes at the start of its next round.
+    pub(super) rejected_by: BTreeSet<u64>,
+    pub(super) offer: Option<RosterOffer>,
 }
 
 impl Machine {
     pub(super) fn new(saved: Identity, ca_keys: Vec<SimKey>) -> Self {
         let first_version = saved.roster.version;
-        Self { saved, next_key: None, ca_keys, first_version, active: None }
+        Self {
+            saved,
+            next_key: None,
+            ca_keys,
+            first_version,
+            active: None,
+            rejected_by: BTreeSet::new(),
+            offer: None,
+        }
     }
 
     /// The identity after a restart, which completes an interrupted switch to the next key.
@@ -118,6 +150,7 @@ impl Machine {
         lifetime: u64,
     ) -> MemberCredentials<SimKey> {
         self.saved = self.restarted();
+        (self.rejected_by, self.offer) = (BTreeSet::new(), None);
         self.active = Some((lifetime, self.saved.clone()));
         let Identity { roster, certificate, key } = self.saved.clone();
         let next_key = self.next_key.clone();
@@ -183,6 +216,11 @@ impl Sim {
     pub(super) fn active_identity(&self, node: usize) -> Option<&Identity> {
         let (lifetime, identity) = self.managed.machines.get(&node)?.active.as_ref()?;
         self.lives(node, *lifetime).then_some(identity)
+    }
+
+    /// The same, or the saved identity until the agent has started. `None` without credentials.
+    pub(super) fn identity(&self, node: usize) -> Option<&Identity> {
+        self.active_identity(node).or(self.managed.machines.get(&node).map(|it| &it.saved))
     }
 
     /// Every member accepts every member that it has heard of: as they run now, and if any of them

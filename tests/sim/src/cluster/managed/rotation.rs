@@ -1,13 +1,12 @@
-//! The members' agents, as in `cli/managed/agent.rs`, and an operator who rotates the CA.
+//! The members' agents, as in `server/managed/agent.rs`, and an operator who rotates the CA.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use credentials::agent::{
     AgentState, AgentStep, AgentTime, CurrentState, NodeRole, PeerGrant, PeerResponse, SAVE_ORDER,
-    SigningKey,
 };
-use credentials::pki::Hosts;
+use credentials::pki::{Hosts, SigningKey};
 use credentials::stored::Credential;
 use state::{Table, rules};
 
@@ -117,8 +116,16 @@ impl Agent {
     async fn run(mut self) {
         let node = self.node;
         loop {
-            let role = self.task.with(move |sim| sim.role(node)).await;
-            self.state.borrow_mut().begin_round(role);
+            let state = Rc::clone(&self.state);
+            let begin = self.task.with(move |sim| {
+                let (mut state, machine) = (state.borrow_mut(), sim.machine(node));
+                state.note_rejections(std::mem::take(&mut machine.rejected_by));
+                if let Some(offer) = machine.offer.take() {
+                    state.note_offer(offer);
+                }
+                state.begin_round(sim.role(node));
+            });
+            begin.await;
             while let Some(step) = self.next_step() {
                 if self.execute(step).await.is_none() {
                     self.state.borrow_mut().step_failed();
@@ -161,6 +168,7 @@ impl Agent {
                     members: state.members,
                     extra_hosts: state.extra_hosts,
                     can_replace_keys,
+                    can_endorse: state.rules >= rules::ENDORSEMENTS,
                 };
                 self.state.borrow_mut().read_current(roster, current);
             }
@@ -169,7 +177,12 @@ impl Agent {
                 self.state.borrow_mut().credentials.set_certificate(certificate, self.now());
             }
             AgentStep::Install => self.install().await?,
+            AgentStep::Offer(members) => self.offer(members).await,
             AgentStep::Fetch => self.fetch().await,
+            AgentStep::Adopt { roster, .. } => {
+                self.state.borrow_mut().adopt_offered(*roster);
+                self.task.with(|sim| sim.report.managed.adoptions += 1).await;
+            }
             AgentStep::SaveCaKeys(_) if std::mem::take(&mut self.loses_ca_key) => return None,
             AgentStep::SaveCaKeys(keys) => {
                 self.disk_has_space()?;
@@ -190,8 +203,8 @@ impl Agent {
             }
             AgentStep::Update(change) => {
                 let updated = catalog::update(&self.task, self.node, |records| {
-                    change.apply(&self.state.borrow().credentials.roster, &mut records.roster);
-                    Ok(())
+                    let own = &self.state.borrow().credentials;
+                    Ok(change.apply(&own.roster, &own.key, &mut records.roster)?)
                 });
                 updated.await?.ok()?;
             }
@@ -251,6 +264,15 @@ impl Agent {
             }
         });
         save.await;
+    }
+
+    async fn offer(&self, members: Vec<u64>) {
+        let node = self.node;
+        self.task.delay().await;
+        for peer in members.into_iter().map(node_of).filter(|_| !self.task.fails(5)) {
+            let roster = self.state.borrow().credentials.roster.clone();
+            self.task.with(move |sim| sim.offer_roster(node, peer, roster)).await;
+        }
     }
 
     async fn fetch(&self) {

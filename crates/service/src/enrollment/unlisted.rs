@@ -1,0 +1,80 @@
+//! Requests of peers whose keys this node's roster does not list. They have a certificate of the
+//! cluster's CA, but so may a removed member.
+
+use std::time::Duration;
+
+use crate::{ApiError, RequestContext, admission};
+use credentials::agent::NewerMember;
+use credentials::auth::{Permission, Verb};
+use credentials::enrollment::EnrollmentError;
+use credentials::pki::{PrivateKey, PublicKey, RosterOffer};
+use replica::node::Sender;
+
+/// Records a rejected peer if it has joined after this node's roster. Returns the roster's version,
+/// unless the peer belongs to another cluster.
+pub fn note_unlisted(context: &RequestContext, sender: Sender) -> Option<u64> {
+    let access = context.access.current();
+    let roster = access.roster()?;
+    let process = sender.process.filter(|it| context.handle.is_cluster(it.cluster))?;
+    if let Some(url) = sender.url {
+        let member = NewerMember { url, roster_version: sender.roster_version };
+        context.unlisted_peers.newer_members().record(roster, process.node.0, member);
+    }
+    Some(roster.version)
+}
+
+/// Rejects an offered roster before its body is read. `key` is that of the caller's certificate, if
+/// the cluster's CA has signed it.
+pub fn admit_offer(
+    context: &RequestContext,
+    key: Option<&PublicKey>,
+) -> Result<PublicKey, ApiError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    let access = context.access.current();
+    let roster = access.roster().ok_or(EnrollmentError::NoCa)?;
+    let key = key.ok_or(ApiError::Unauthenticated)?;
+    if roster.id_of(key).is_some() {
+        return Err(ApiError::Conflict("this node already accepts the sender".into()));
+    }
+    if context.handle.status().leader.is_some() {
+        return Err(ApiError::Conflict("this node gets its roster from its leader".into()));
+    }
+    Ok(key.clone())
+}
+
+/// Passes a valid offer to the agent, which decides whether to adopt it.
+pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(), ApiError> {
+    let access = context.access.current();
+    let roster = access.roster().ok_or(EnrollmentError::NoCa)?;
+    if let Err(error) = roster.verify_offer::<PrivateKey>(context.handle.id(), &offer) {
+        if admission::sample("roster offers", Duration::from_mins(1)).is_some() {
+            let client = context.origin.address.map(|it| it.to_string());
+            telemetry::log!(WARN, client, %error, "rejected the roster of an unknown peer");
+        }
+        return Err(ApiError::Conflict(error.to_string()));
+    }
+    *context.unlisted_peers.offer() = Some(offer);
+    Ok(())
+}
+
+/// For a node without a leader that has rejected newer members: who they are, and what to do.
+pub(crate) fn newer_members_hint(context: &RequestContext) -> Option<String> {
+    let access = context.access.current();
+    let roster = access.roster()?;
+    let newer = context.unlisted_peers.newer_members();
+    let describe = |(id, it): (u64, &NewerMember)| {
+        let version = it.roster_version.map(|it| format!(" with roster version {it}"));
+        format!("node {id} at {}{}", it.url, version.unwrap_or_default())
+    };
+    let members: Vec<_> = newer.newer_than(roster).map(describe).collect();
+    (!members.is_empty()).then(|| {
+        format!(
+            "Node {} has roster version {}, and rejects members that have joined since: {}. Stop \
+             it, replace its tls/roster.json with a newer member's, and start it. Run `mmapd recover` \
+             on it only if those members are lost for good.",
+            context.handle.id(),
+            roster.version,
+            members.join(", ")
+        )
+    })
+}
