@@ -8,6 +8,7 @@ mod extra_hosts;
 mod files;
 mod mistakes;
 mod moves;
+mod outdated_roster;
 mod recover;
 mod recover_points;
 mod recover_splits;

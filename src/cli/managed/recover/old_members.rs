@@ -6,51 +6,82 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::report::Row;
 use crate::exit::Fatal;
-use crate::server::managed::block_on;
+use crate::server::managed::{block_on, files, newer_members};
 use credentials::Credentials;
 use credentials::pki::Roster;
 use raft::types::{Index, LogId, NodeId, Term};
 use replica::node::bootstrap::{Objection, OldMember, RecoveredData};
 use replica::peers::inquiry::{Inquired, status_as_peer, status_as_stranger, succession};
+use settings::TlsFiles;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The old cluster, according to the data that is recovered.
-pub(super) struct OldCluster<'a> {
-    pub(super) id: String,
-    pub(super) roster: Option<&'a Roster>,
-    pub(super) data: RecoveredData,
+pub(super) struct OldCluster {
+    id: String,
+    data: RecoveredData,
+    roster: Option<Roster>,
+    /// The members that joined after the recovered data ends, with their URLs.
+    newer: BTreeMap<NodeId, String>,
 }
 
-impl OldCluster<'_> {
+impl OldCluster {
+    pub(super) fn new(id: String, data: RecoveredData) -> Self {
+        Self { id, data, roster: None, newer: BTreeMap::new() }
+    }
+
+    /// For a cluster with its own CA, whose recovered data has the roster `stored`. The files in
+    /// `tls` may name later members.
+    pub(super) fn add_enrolled(&mut self, tls: &TlsFiles, stored: &Roster) -> Result<(), Fatal> {
+        let roster = files::newest_roster(tls, stored.clone())?;
+        let listed = roster.members.iter().filter(|(id, _)| !stored.members.contains_key(id));
+        let recorded = newer_members::read(tls)?;
+        let recorded = recorded.newer_than(&roster).map(|(id, it)| (id, &it.url));
+        let all = listed.map(|(id, it)| (*id, &it.url)).chain(recorded);
+        self.newer = all.map(|(id, url)| (NodeId(id), url.clone())).collect();
+        self.roster = Some(roster);
+        Ok(())
+    }
+
     /// Returns a description of each other member, unless one of them rules out the recovery.
-    pub(super) fn check(&self, credentials: Option<&Credentials>) -> Result<Vec<String>, Fatal> {
+    pub(super) fn check(&self, credentials: Option<&Credentials>) -> Result<Vec<Row>, Fatal> {
         let addresses = self.addresses();
         let requests = addresses.values().map(|url| self.ask(url, credentials));
         let responses = block_on(async { Ok(join_all(requests).await) })?;
         let found: BTreeMap<_, _> = addresses.keys().copied().zip(responses).collect();
         let name = |id: NodeId| format!("node {} at {}", id.0, addresses[&id]);
         if let Some((id, why)) = self.data.objection(&found) {
-            return Err(Fatal::failure(format!("{} {}", name(id), explain(why))));
+            let mut message = format!("{} {}", name(id), explain(why));
+            if why == Objection::MayBeNewer && self.newer.contains_key(&id) {
+                message += ". It joined after this node's data ends, so first try to restore the \
+                            quorum: replace this node's tls/roster.json with that member's, and \
+                            start this node";
+            }
+            return Err(Fatal::failure(message));
         }
-        let describe = |(id, found): (NodeId, OldMember)| {
-            if let OldMember::Silent(why) = found {
-                format!("{} is unreachable: {why}", name(id))
-            } else {
-                format!("{} is running, and has no newer writes; stop it", name(id))
+        let describe = |(id, found): (NodeId, OldMember)| match found {
+            OldMember::Silent(why) if self.newer.contains_key(&id) => {
+                let lost = "joined after this data ends, so its newer writes will be lost";
+                ("warning", format!("{} {lost}; it is unreachable: {why}", name(id)))
+            }
+            OldMember::Silent(why) => ("member", format!("{} is unreachable: {why}", name(id))),
+            OldMember::Running { .. } | OldMember::Unauthorized | OldMember::Successor => {
+                ("member", format!("{} is running, and has no newer writes; stop it", name(id)))
             }
         };
         Ok(found.into_iter().map(describe).collect())
     }
 
     fn addresses(&self) -> BTreeMap<NodeId, String> {
-        // After `mmapd restore`, only the roster still names the old members.
-        if let Some(roster) = self.roster.filter(|it| it.cluster != self.id) {
-            return roster.members.iter().map(|(id, it)| (NodeId(*id), it.url.clone())).collect();
-        }
         let enrolled = self.roster.iter().flat_map(|it| &it.members);
         let enrolled = enrolled.map(|(id, it)| (NodeId(*id), it.url.clone()));
+        let enrolled = enrolled.chain(self.newer.clone());
+        // After `mmapd restore`, only the roster still names the old members.
+        if self.roster.as_ref().is_some_and(|it| it.cluster != self.id) {
+            return enrolled.collect();
+        }
         let all = enrolled.chain(self.data.membership.addresses.clone());
         all.filter(|(id, _)| Some(*id) != self.data.survivor).collect()
     }
@@ -58,8 +89,9 @@ impl OldCluster<'_> {
     async fn ask(&self, url: &str, credentials: Option<&Credentials>) -> OldMember {
         let as_peer = async { Some(status_as_peer(url, credentials?, TIMEOUT).await) };
         // This also finds a member that rejects an expired or rotated certificate in the handshake.
-        let as_stranger = async { Some(status_as_stranger(url, self.roster?, TIMEOUT).await) };
-        let proof = async { succession(url, self.roster?, TIMEOUT).await };
+        let as_stranger =
+            async { Some(status_as_stranger(url, self.roster.as_ref()?, TIMEOUT).await) };
+        let proof = async { succession(url, self.roster.as_ref()?, TIMEOUT).await };
         let status = match tokio::join!(as_peer, as_stranger, proof) {
             (_, _, Some(_)) => return OldMember::Successor,
             (None | Some(Inquired::Silent(_)), Some(status), _) | (Some(status), _, _) => status,
@@ -93,7 +125,8 @@ fn explain(objection: Objection) -> &'static str {
         }
         Objection::UnknownState => {
             "is running, but does not tell this machine its state; if its cluster has no \
-             quorum, stop it, and recover there if it has data. To test a recovery, pass --rehearse"
+             quorum, stop it, print the plan there too, and recover the node whose last entry has \
+             the higher term, then index. To test a recovery, pass --rehearse"
         }
     }
 }

@@ -94,8 +94,7 @@ impl Recovery<'_> {
         }
         if let Some(Survey { identity, membership, view, .. }) = plan.inputs.survivor {
             let members = Members { membership: membership.clone(), roster: stored_roster(view) };
-            let states = self.check_members(identity.cluster, &members)?;
-            states.iter().try_for_each(|it| report::row("member", it))?;
+            report::rows(&self.check_members(identity.cluster, &members)?)?;
             if plan.source == RecoverySource::Survivor {
                 self.inherit(members.roster)?;
             }
@@ -181,9 +180,9 @@ impl Recovery<'_> {
         if is_rehearsal {
             self.check_own_address(&members)?;
         } else {
-            let states = self.check_members(cluster, &members)?;
+            let rows = self.check_members(cluster, &members)?;
             if self.plan.inputs.survivor.is_none() {
-                states.iter().try_for_each(|it| report::row("member", it))?;
+                report::rows(&rows)?;
             }
         }
         let from = format!("{cluster:032x}");
@@ -219,7 +218,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn check_members(&self, cluster: u128, members: &Members) -> Result<Vec<String>, Fatal> {
+    fn check_members(&self, cluster: u128, members: &Members) -> Result<Vec<report::Row>, Fatal> {
         let Plan { inputs: Inputs { survivor, .. }, source, latest, .. } = self.plan;
         let chosen = survivor.filter(|_| source == RecoverySource::Survivor);
         let archived = LogId { index: Index(latest.index), ..LogId::default() };
@@ -229,9 +228,11 @@ impl Recovery<'_> {
             last: chosen.map_or(archived, |it| it.last),
             committed: chosen.map_or(archived, |it| it.committed).index,
         };
-        let roster = self.machine.setup.as_ref().and(members.roster.as_ref());
-        OldCluster { id: format!("{cluster:032x}"), roster, data }
-            .check(self.machine.credentials.as_ref())
+        let mut old = OldCluster::new(format!("{cluster:032x}"), data);
+        if let Some((setup, stored)) = self.machine.setup.as_ref().zip(members.roster.as_ref()) {
+            old.add_enrolled(&setup.tls, stored)?;
+        }
+        old.check(self.machine.credentials.as_ref())
     }
 
     fn inherit(&self, roster: Option<Roster>) -> Result<Option<Inherited>, Fatal> {

@@ -20,6 +20,13 @@ pub(super) fn row(label: &str, text: &str) -> Result<(), Fatal> {
     print(&format!("{label:<10}{}\n", text.replace(char::is_control, "\u{fffd}")))
 }
 
+/// The label and the text of a line.
+pub(super) type Row = (&'static str, String);
+
+pub(super) fn rows(rows: &[Row]) -> Result<(), Fatal> {
+    rows.iter().try_for_each(|(label, text)| row(label, text))
+}
+
 pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
     row("survivor", &plan.inputs.survivor.map_or_else(|| "none".into(), survivor))?;
     let archive = match (&plan.archive, &plan.original) {
