@@ -10,6 +10,7 @@
 #   main     the default
 #   spare    at the lowest priority, on the CPU time that the other lanes leave. Its stages start no server
 #   side     for stages that mostly wait. They start their servers through `isolated`, so that no ports collide
+#   early    like side, for those that also tolerate the load of the process tests, beside which they run
 #   alone    waits until the other lanes have finished
 set -euo pipefail
 exec </dev/null
