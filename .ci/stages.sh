@@ -286,6 +286,10 @@ run_client_tests() (
     with_clients pytest -q -W error --confcutdir . ./test_*.py
 )
 
+# The process tests that may share the machine. They mostly wait for their nodes, so eight run at a time.
+# shellcheck disable=SC2034
+PROCESS_TESTS=(--skip ::measured_ --test-threads 8)
+
 # What the tests in tests/processes run beside mmapd.
 need_fault_tools() {
     need npm curl faketime ip=iproute2 mkfs.ext4=e2fsprogs mksquashfs=squashfs-tools
