@@ -231,6 +231,8 @@ fn an_encrypted_archive_restores_and_reverts_to_a_time() {
 fn a_bad_object_is_named_and_verification_replaces_it() {
     let mut it = Fixture::start(1, "");
     let [first, _, last] = ["1", "2", "3"].map(|value| it.archived(it.put("k", value)));
+    // A running leader could notice the loss, and upload a full backup before the restore.
+    it.cluster.nodes[0].kill();
     let object = it.objects("log").into_iter().nth_back(1).expect("a segment");
     let intact = fs::read(&object).expect("a file");
     let flipped = [&[!intact[0]], &intact[1..]].concat();
@@ -242,20 +244,25 @@ fn a_bad_object_is_named_and_verification_replaces_it() {
         has(&output, &format!("object log/{:020}-", first + 1));
         has(&output, &format!("the latest restorable point before it is revision {first} "));
     }
-    it.restores(&["--revision", &first.to_string()], first);
+    it.restore(&["--revision", &first.to_string()], 0);
 
     // Each new leader verifies the archive.
-    it.cluster.nodes[0].kill();
     it.cluster.start_all();
     it.until("a replacement", |status| {
         status["ranges"][1].is_object() && status["corrupt"][0].is_string()
     });
+    it.restores(&["--revision", &first.to_string()], first);
     it.restores(&[], last);
 
     fs::write(&object, intact).expect("a file");
     let last = it.archived(it.put("k", "4"));
+    let expected = keys(it.node(), &format!("?revision={last}"));
+    it.cluster.nodes[0].kill();
     fs::remove_file(it.objects("parts").last().expect("a part")).expect("a file");
-    has(&it.restores(&[], last), "looking for an older full backup");
+    let (output, mut restored) = it.restore(&[], 0);
+    has(&output, "looking for an older full backup");
+    restored.start();
+    assert!(keys(&restored, "") == expected, "{output}");
 }
 
 #[test]
