@@ -511,10 +511,10 @@ fn image(node: &Node) -> tempfile::TempDir {
     image
 }
 
-/// Somebody restores a snapshot of the machine.
+/// Somebody restores a snapshot of the machine. A copy could outlast the leader's election timeout.
 fn set_back(node: &Node, image: &tempfile::TempDir) {
     fs::remove_dir_all(&node.dir).expect("it was there");
-    copy_dir(image.path(), &node.dir);
+    fs::rename(image.path(), &node.dir).expect("an unused image");
 }
 
 fn write_some(node: &Node, name: &str) {
