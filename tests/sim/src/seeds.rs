@@ -18,7 +18,7 @@ fn outcome(plan: Plan) -> Result<Report, String> {
     catch(|| Sim::new(plan).run())?.map_err(|violation| violation.0)
 }
 
-pub(crate) fn run(plan: Plan) -> Report {
+fn run(plan: Plan) -> Report {
     let seed = plan.seed;
     outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"))
 }

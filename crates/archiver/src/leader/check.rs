@@ -135,8 +135,26 @@ impl<H: Host> Round<'_, H> {
         if first_listed.is_none() {
             listed = bucket.list().await?;
         }
+        // A copy uploads its claim first, but may have done so after the claims were listed. Only
+        // the claim tells which of the objects are the copy's, if this node has dropped that log.
+        if self.has_unknown_history(&listed) {
+            listed.extend(bucket.list_in("claims", None).await?);
+        }
         let manifests = self.read_manifests(&listed).await?;
         Ok(Listing { found: Inventory::new(listed, manifests, &BTreeSet::new()), first_listed })
+    }
+
+    /// Whether a listing has a segment or a manifest that the evidence lacks.
+    fn has_unknown_history(&self, listed: &[Listed]) -> bool {
+        self.evidence(|Evidence { inventory, .. }| {
+            let is_new = |Listed { name, bytes, .. }: &Listed| match Segment::parse(name, *bytes) {
+                Some(segment) => !inventory.segments.contains(&segment),
+                None => {
+                    index_in("full", name).is_some() && !inventory.manifest_bytes.contains_key(name)
+                }
+            };
+            listed.iter().any(is_new)
+        })
     }
 
     /// Reads the recorded manifest, and those that are new or have changed their size.

@@ -49,6 +49,8 @@ pub(crate) struct ArchivePlan {
     pub(crate) retried_fulls: bool,
     /// Half of the deletions time out, and take effect later.
     late_deletions: bool,
+    /// A leader's listing of a directory stalls after the claims, until the copy has uploaded much.
+    stalled_listings: bool,
     /// The nodes' files name recipients from the start.
     is_encrypted: bool,
     /// How much log a node retains for the archive.
@@ -69,6 +71,7 @@ impl Plan {
             operators: rng.below(3) > 0,
             retried_fulls: false,
             late_deletions: false,
+            stalled_listings: false,
             is_encrypted: rng.below(2) == 0,
             log_retain_bytes: if rng.below(3) == 0 { 16 << 10 } else { 4 << 20 },
             timing: Timing {

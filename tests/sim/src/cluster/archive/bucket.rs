@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::COPY;
 use super::host::Process;
 use super::oracle::{Content, Object};
-use crate::cluster::tasks::Task;
+use crate::cluster::tasks::{POLL_US, Task};
 use crate::cluster::{Sim, true_wall_ms};
 
 /// How many objects one request lists.
@@ -150,6 +150,29 @@ impl SimBucket {
         Ok(())
     }
 
+    /// Once the archive has a full backup, waits until the copy has started and uploaded its log.
+    async fn let_copy_overtake(&self) {
+        let awaits_copy = |sim: &mut Sim| {
+            let record = sim.archive.history.last().tables.record.as_ref();
+            sim.chaos && sim.archive.copy.is_none() && record.is_some_and(|it| it.full.is_some())
+        };
+        if !self.task.with(awaits_copy).await {
+            return;
+        }
+        while self.task.with(awaits_copy).await {
+            self.task.sleep(POLL_US).await;
+        }
+        self.task.sleep(4_000_000).await;
+        let machine = self.process.machine;
+        let counted = self.task.with(move |sim| {
+            let has_written = sim.archive.copy.as_ref().is_some_and(|it| !it.written.is_empty());
+            if has_written && sim.chaos && sim.leader() == Some(machine) {
+                sim.count("listings that a copy overtook");
+            }
+        });
+        counted.await;
+    }
+
     async fn list_pages(&self, prefix: &str, after: &str) -> Result<Vec<Listed>, Fault> {
         let mut listed = Vec::<Listed>::new();
         loop {
@@ -212,6 +235,10 @@ impl Bucket for SimBucket {
         while let Some(directory) = self.task.choose(&directories) {
             directories.retain(|it| *it != directory);
             listed.extend(self.list_pages(directory, "").await?);
+            let precedes_log = directory == "claims/" && directories.contains(&"log/");
+            if precedes_log && self.process.plan.stalled_listings {
+                self.let_copy_overtake().await;
+            }
         }
         listed.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(listed)

@@ -36,7 +36,7 @@ impl Sim {
         }
     }
 
-    fn mount(&mut self, machine: usize, volume: usize) {
+    pub(super) fn mount(&mut self, machine: usize, volume: usize) {
         let machine = &mut self.archive.machines[machine];
         if machine.mount != volume {
             machine.mount = volume;

@@ -91,7 +91,7 @@ async fn update(
     updated.await == Some(true)
 }
 
-async fn store(task: &Task, settings: Vec<(&'static str, String)>) -> bool {
+pub(super) async fn store(task: &Task, settings: Vec<(&'static str, String)>) -> bool {
     let rows = settings.into_iter().map(|(name, value)| (name.into(), value.into()));
     update(task, Table::Settings, |catalog, _| catalog.rows.extend(rows)).await
 }

@@ -1,17 +1,51 @@
 //! Situations in which the archiver once broke a promise, and that few seeds have. Each test selects
 //! the faults that make its situation likely, and runs seeds until it occurs.
 
-use super::ArchivePlan;
-use crate::cluster::Plan;
-use crate::seeds::{archiving, run};
+use engine::Event;
+
+use super::history::{ENCRYPT_TO, URL};
+use super::{ArchivePlan, COPY, SHARED, operator};
+use crate::cluster::tasks::Task;
+use crate::cluster::{Plan, Sim};
+use crate::seeds::archiving;
 
 /// The most seeds that a search may need.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 100;
+/// Enough time for a check and a full backup.
+const STEP_US: u64 = 1_500_000;
 
 /// Fails if a seed breaks a promise, or if no seed has the situation.
-fn first_seed_with(situation: &str, plan: impl Fn(u64) -> Plan) {
-    let seed = (1..=SEEDS).find(|seed| run(plan(*seed)).archive.count(situation) > 0);
-    println!("{situation}: seed {}", seed.unwrap_or_else(|| panic!("no seed has {situation}")));
+fn first_seed_with(situation: &str, sim: impl Fn(u64) -> Sim) {
+    let has_situation = |seed: &u64| {
+        let report = sim(*seed).run().unwrap_or_else(|why| panic!("seed {seed}: {}", why.0));
+        report.archive.count(situation) > 0
+    };
+    let seed = (1..=SEEDS).find(has_situation).unwrap_or_else(|| panic!("no seed has {situation}"));
+    println!("{situation}: seed {seed}");
+}
+
+/// A cluster that mostly keeps its leader. It runs until the latest start of a copy.
+fn with_stable_leader(seed: u64, clients: u64, select: impl FnOnce(&mut ArchivePlan)) -> Sim {
+    let mut plan = archiving(seed, select);
+    (plan.transfers, plan.members, plan.set_backs) = (false, false, false);
+    (plan.clients, plan.chaos_us, plan.faults.biased) = (clients, 16_000_000, 0);
+    plan.faults.every_us = plan.chaos_us;
+    Sim::new(plan)
+}
+
+/// Waits for a condition, or until the faults end.
+async fn await_state(task: &Task, holds: impl Fn(&mut Sim) -> bool + Copy + 'static) {
+    while task.is_chaos() && !task.with(holds).await {
+        task.sleep(5_000).await;
+    }
+}
+
+async fn request_clear_text(task: &Task, url: &str) {
+    while !operator::store(task, vec![(URL, url.into()), (ENCRYPT_TO, String::new())]).await {}
+}
+
+async fn mount_everywhere(task: &Task, volume: usize) {
+    task.with(move |sim| (0..COPY).for_each(|node| sim.mount(node, volume))).await;
 }
 
 /// A cluster that changes its leader often, and has few other faults.
@@ -26,33 +60,68 @@ fn with_transfers(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
 #[test]
 fn pruned_backups_are_not_reported_as_lost() {
     first_seed_with("deletions under a successor with a slow clock", |seed| {
-        with_transfers(seed, |it| (it.late_deletions, it.timing.retention) = (true, 1_000))
+        Sim::new(with_transfers(seed, |it| {
+            (it.late_deletions, it.timing.retention) = (true, 1_000)
+        }))
+    });
+}
+
+/// The log is dropped during an outage. The leader resumes its uploads, and steps down before it
+/// has closed the gap with a full backup.
+#[test]
+fn new_leader_reports_the_gap_of_a_dropped_log() {
+    first_seed_with("loss events for dropped logs", |seed| {
+        let mut plan =
+            with_transfers(seed, |it| (it.log_retain_bytes, it.retried_fulls) = (0, true));
+        (plan.segment_bytes, plan.retain_bytes, plan.checkpoint_log_bytes) = (12 << 10, 0, 6 << 10);
+        plan.long_downs = true; // for its large values
+        let mut sim = Sim::new(plan);
+        sim.spawn(None, async |task| {
+            task.sleep(STEP_US).await;
+            task.with(|sim| sim.archive.outage_until_us = sim.now + 2 * STEP_US).await;
+            task.sleep(2 * STEP_US).await;
+            await_state(&task, |sim| !sim.archive.skipped.is_empty()).await;
+            let skipped_us = task.now_us();
+            await_state(&task, move |sim| sim.archive.uploaded_us > skipped_us).await;
+            if let Some(leader) = task.with(|sim| sim.leader()).await {
+                task.ask(leader, |_| Event::StepDown).await;
+            }
+        });
+        sim
     });
 }
 
 #[test]
 fn encrypted_archive_that_is_mounted_late_stops_clear_text() {
     first_seed_with("clear text beside encrypted objects", |seed| {
-        let plan = archiving(seed, |it| {
-            (it.is_directory, it.wrong_mounts) = (true, true);
-            (it.is_encrypted, it.operators) = (true, true);
+        let mut sim = with_stable_leader(seed, 2, |it| {
+            (it.is_directory, it.wrong_mounts, it.is_encrypted) = (true, true, true);
         });
-        Plan { clients: 2, ..plan }
+        sim.spawn(None, async |task| {
+            task.sleep(STEP_US).await;
+            request_clear_text(&task, "second").await;
+            task.sleep(STEP_US).await;
+            mount_everywhere(&task, SHARED + 1).await;
+            request_clear_text(&task, "first").await;
+            task.sleep(STEP_US).await;
+            mount_everywhere(&task, SHARED).await;
+        });
+        sim
     });
 }
 
-#[test]
-fn new_leader_reports_the_gap_of_a_dropped_log() {
-    first_seed_with("loss events for dropped logs", |seed| {
-        let plan = with_transfers(seed, |it| it.log_retain_bytes = 0);
-        Plan { segment_bytes: 12 << 10, retain_bytes: 0, checkpoint_log_bytes: 6 << 10, ..plan }
-    });
-}
-
+/// The leader refuses the new URL, whose archive is encrypted. The record keeps the copy's URL.
 #[test]
 fn leader_may_refuse_a_new_url_while_a_copy_writes() {
     first_seed_with("archives left to a copy", |seed| {
-        archiving(seed, |it| (it.copies, it.operators, it.is_encrypted) = (true, true, true))
+        let mut sim = with_stable_leader(seed, 0, |it| (it.copies, it.is_encrypted) = (true, true));
+        sim.spawn(None, async |task| {
+            task.sleep(STEP_US).await;
+            request_clear_text(&task, "second").await;
+            await_state(&task, |sim| sim.archive.copy.is_some()).await;
+            request_clear_text(&task, "first").await;
+        });
+        sim
     });
 }
 
@@ -63,6 +132,16 @@ fn late_deletion_spares_the_parts_of_a_retried_full_backup() {
         let plan = archiving(seed, |it| {
             (it.retried_fulls, it.late_deletions, it.is_encrypted) = (true, true, false);
         });
-        Plan { clients: 0, ..plan }
+        Sim::new(Plan { clients: 0, ..plan })
+    });
+}
+
+/// The listing has the copy's segments, but not its claim, which says where the histories diverge.
+#[test]
+fn copy_that_starts_during_a_listing_is_not_reported_as_restorable() {
+    first_seed_with("listings that a copy overtook", |seed| {
+        with_stable_leader(seed, 0, |it| {
+            (it.is_directory, it.copies, it.stalled_listings) = (true, true, true);
+        })
     });
 }
