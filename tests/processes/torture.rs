@@ -1,7 +1,8 @@
 //! Real processes, a real network and real faults, for as long as asked, and judged.
 //!
 //! Clients on every node write and read while nodes are killed, stopped, replaced and cut off; what
-//! they saw must be linearizable. `TORTURE_OPS` says how many operations. Cuts need root, for network
+//! they saw must be linearizable. At the end a majority must serve while the others stay dead.
+//! `TORTURE_OPS` says how many operations. Cuts need root, for network
 //! namespaces (`net.rs`); if they may be skipped, the rest runs. Times are printed
 //! (`--nocapture`), and nothing depends on them.
 
@@ -71,6 +72,7 @@ fn what_clients_see_is_linearizable_whatever_happens() {
     thread::scope(|scope| {
         let _clients = load.run_pinned(scope, &addrs, 2);
         nemesis.rage(ops);
+        nemesis.serve_without_minority();
     });
     nemesis.cluster.settle();
     println!(

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::{insist, without};
 use crate::load::Load;
 use crate::net::Net;
-use crate::support::process::{Cluster, wait};
+use crate::support::process::{Cluster, wait, wait_for_more};
 
 /// Operations between the end of one fault and the next.
 const OPS_BETWEEN: u64 = 500;
@@ -104,6 +104,32 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    /// A minority misses some writes. It returns when another minority, with the leader, dies. The
+    /// dead nodes stay down until every other node has served a write and a read.
+    pub(super) fn serve_without_minority(&mut self) {
+        let size = self.cluster.nodes.len();
+        let minority = (size - 1) / 2;
+        let first = self.choose(Whom::One, 0)[0];
+        let mut others: Vec<usize> = (first..first + size).map(|at| at % size).collect();
+        let outdated: Vec<usize> = others.drain(..minority).collect();
+        outdated.iter().for_each(|at| self.cluster.nodes[*at].kill());
+        wait_for_more("writes that a minority misses", OPS_BETWEEN, || self.load.acknowledged());
+        let (leader, _) = self.cluster.leader_after(0);
+        others.sort_by_key(|at| *at != leader);
+        others.drain(..minority).for_each(|at| self.power_off(at));
+        outdated.iter().for_each(|at| self.cluster.nodes[*at].spawn());
+        for at in outdated.into_iter().chain(others) {
+            let node = &self.cluster.nodes[at];
+            let key = format!("without-minority-{}", node.id);
+            insist(&[node], &key);
+            let reply = wait(&format!("node {} serves a read", node.id), || {
+                node.client().read(&key).ok().filter(|reply| reply.status < 500)
+            });
+            assert_eq!(reply.text(), key);
+        }
+        self.repair();
+    }
+
     fn fault(&mut self, fault: Fault) {
         let (leader, term) = self.cluster.leader_after(0);
         match fault {
@@ -158,13 +184,17 @@ impl<'a> Nemesis<'a> {
                 self.hold(Whom::One, leader, term);
             }
         }
+        self.repair();
+        if matches!(fault, Fault::Replace(_)) {
+            self.all_vote();
+        }
+    }
+
+    fn repair(&mut self) {
         if let Some(net) = &mut self.net {
             net.heal();
         }
         self.cluster.start_all();
-        if matches!(fault, Fault::Replace(_)) {
-            self.all_vote();
-        }
     }
 
     /// Ends a node. The others are not told, if there is a network of our own.
