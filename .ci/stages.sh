@@ -10,7 +10,6 @@
 #   main     the default
 #   spare    at the lowest priority, on the CPU time that the other lanes leave. Its stages start no server
 #   side     for stages that mostly wait. They start their servers through `isolated`, so that no ports collide
-#   early    like side, for those that also tolerate the load of the process tests, beside which they run
 #   alone    waits until the other lanes have finished
 set -euo pipefail
 exec </dev/null
@@ -285,10 +284,6 @@ run_client_tests() (
     with_clients node --test --test-reporter=spec ./*.test.js
     with_clients pytest -q -W error --confcutdir . ./test_*.py
 )
-
-# The process tests that may share the machine. They mostly wait for their nodes, so eight run at a time.
-# shellcheck disable=SC2034
-PROCESS_TESTS=(--skip ::measured_ --test-threads 8)
 
 # What the tests in tests/processes run beside mmapd.
 need_fault_tools() {
