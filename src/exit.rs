@@ -113,17 +113,17 @@ fn largest_map() -> Option<u64> {
     Some(limit.saturating_sub(used) / 2 / STEP * STEP).filter(|most| *most > 0)
 }
 
+/// The remedy if a node's log contradicts its leader's.
+const ROLLED_BACK: &str = "do not empty the directory of any node: some disks were rolled back to an \
+    older state, and acknowledged writes may be on one node only; see \
+    \"Committed entries were replaced\" in docs/recovery.md";
+
 impl From<StoreError> for Fatal {
     fn from(error: StoreError) -> Self {
         let of_io;
         let (exit, remedy) = match &error {
             StoreError::Full { .. } => (Exit::Failure, "raise storage.quota"),
-            StoreError::Corrupt { file, .. } if file == FROM_LEADER => (
-                Exit::Corrupt,
-                "do not empty the directory of any node: some disks were rolled back to an \
-                 older state, and acknowledged writes may be on one node only; see \
-                 \"Committed entries were replaced\" in docs/recovery.md",
-            ),
+            StoreError::Corrupt { file, .. } if file == FROM_LEADER => (Exit::Corrupt, ROLLED_BACK),
             StoreError::Corrupt { .. } => (
                 Exit::Corrupt,
                 "keep the files; `mmapd check` says what is lost, and what can be done",
@@ -137,11 +137,7 @@ impl From<StoreError> for Fatal {
             StoreError::Foreign { .. } => {
                 (Exit::Config, "mount its volume, or correct storage.db, storage.log and node.id")
             }
-            StoreError::Replaced { .. } => (
-                Exit::Corrupt,
-                "keep this node's files, they may hold the last copy: `mmapd backup` saves what is \
-                 in them",
-            ),
+            StoreError::Replaced { .. } => (Exit::Corrupt, ROLLED_BACK),
             StoreError::Duplicate { .. } => (
                 Exit::Config,
                 "it cannot start again: join with an empty directory, or see \

@@ -597,12 +597,10 @@ fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
             found.as_array().is_some_and(|all| !all.is_empty()).then_some(found)
         });
         assert_eq!((&found[0]["node"], &found[0]["last_index"]), (&json!(3), &json!(last)));
-        let range = format!("entries {} to {last} were", found[0]["first_index"]);
+        let range = format!("entries {} to {last} differ", found[0]["first_index"]);
         assert!(cluster.nodes[2].log_tail().contains(&range), "node 3 does not name {found}");
         assert_eq!(alarms(&cluster.nodes[at]), ["entries-replaced"]);
-        wait("the log line", || {
-            cluster.nodes[at].log_tail().find("committed entries that it holds were replaced")
-        });
+        wait("the log line", || cluster.nodes[at].log_tail().find("the cluster has two histories"));
     }
     cluster.nodes[1].kill();
     cluster.nodes[1].start();

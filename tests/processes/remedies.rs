@@ -197,8 +197,8 @@ fn a_node_that_is_installed_as_the_manual_says_warns_of_no_file() {
 }
 
 /// Rolls back the disks of nodes 1 and 2, whose new entries then have the indexes and the term of
-/// lost ones. Node 3 has those, and is down. `None` if either side needed more than one term.
-fn roll_back_within_a_term() -> Option<Cluster> {
+/// eight lost ones. Node 3 has those, and is down. `None` if either side needed more than one term.
+fn roll_back_within_a_term(new_keys: &[&str]) -> Option<Cluster> {
     let mut cluster = Cluster::start(3, "");
     let dir = cluster.nodes[0].dir.parent().expect("a folder").to_owned();
     write(&cluster.nodes[0], &["early"]);
@@ -217,23 +217,37 @@ fn roll_back_within_a_term() -> Option<Cluster> {
     run_script(&dir, "rm -r node1 node2 && cp -a old/* .");
     cluster.nodes[..2].iter_mut().for_each(Node::spawn);
     cluster.nodes[..2].iter_mut().for_each(Node::wait_ready);
-    write(&cluster.nodes[0], &["x", "y"]);
+    write(&cluster.nodes[0], new_keys);
     (cluster.leader_after(0).1 == next_term).then_some(cluster)
 }
 
 #[test]
-fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
+fn a_reused_term_with_fewer_new_writes_raises_the_alarm_and_loses_nothing() {
+    check_reused_term(&["x", "y"]);
+}
+
+#[test]
+fn a_reused_term_with_more_new_writes_raises_the_alarm_and_loses_nothing() {
+    check_reused_term(&["x"; 20]);
+}
+
+fn check_reused_term(new_keys: &[&str]) {
     quick_elections();
     let mut cluster = (0..20)
-        .find_map(|_| roll_back_within_a_term())
+        .find_map(|_| roll_back_within_a_term(new_keys))
         .expect("both sides elect a leader in their first term");
     cluster.nodes[2].spawn();
-    let ended =
-        wait("they notice", || cluster.nodes.iter_mut().position(|node| node.exited().is_some()));
+    // Either side may lead, and the other one exits.
+    let ended = wait("an alarm that names a node that has exited", || {
+        let id =
+            cluster.nodes.iter().find_map(|it| it.status()?["replaced"][0]["node"].as_u64())?;
+        let at = usize::try_from(id - 1).ok()?;
+        cluster.nodes[at].exited().map(|_| at)
+    });
     assert_eq!(cluster.nodes[ended].exit_code(), Some(65));
-    let said = told(&cluster.nodes[ended], "this node's log is not a copy", '\n');
+    let said = told(&cluster.nodes[ended], "differ from the leader's", '\n');
     assert!(said.contains("do not empty the directory of any node"), "{said}");
-    assert!(chapter(&said).contains("is not a copy of the leader's"));
+    assert!(chapter(&said).contains("Either side"));
 
     // As the chapter says, where the others find no leader.
     cluster.nodes.iter_mut().for_each(Node::kill);

@@ -168,8 +168,8 @@ alarms! {
         observed: "has a different state than the majority",
         remedy: Some("Back up the leader now, and collect a report with `mmapctl debug`.");
     EntriesReplaced: "entries-replaced", "mmapdentriesreplaced", Faulty,
-        observed: "reports that acknowledged writes are gone from the cluster",
-        remedy: Some("Do not empty the node that has them, and recover them from it.");
+        observed: "reports two histories of the cluster, each with writes that the other may lack",
+        remedy: Some("Keep every node's directory, because either side may have been rolled back.");
     ForeignMember: "foreign-member", "mmapdnodewithoutleader", None,
         observed: "hears from a member that has a different data directory than the cluster \
             expects",

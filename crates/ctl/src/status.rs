@@ -80,7 +80,8 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         for (node, first, last) in replaced {
             show::line(&format!(
                 "Entries {first} to {last} were committed, and the cluster has replaced \
-                 them. Node {node} still has them: do not empty its directory."
+                 them. Node {node} still has them: do not empty its directory. Keep the other \
+                 nodes' too, because either side may have been rolled back."
             ))?;
         }
         for duplicate in duplicates {

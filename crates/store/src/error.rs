@@ -40,15 +40,15 @@ pub enum StoreError {
         from_cluster_id: bool,
     },
     #[error(
-        "entries {first} to {last} were committed, and the other nodes have replaced them: a \
-         majority has lost what it acknowledged"
+        "entries {first} to {last} differ from the leader's: the cluster has two histories, because \
+         a majority has lost what it acknowledged"
     )]
-    /// A majority of the nodes lost committed entries and replaced them. This log may be the last
-    /// one that has them.
+    /// This log or the leader's was rolled back and continued. This one may have the last copy of
+    /// acknowledged writes.
     Replaced {
-        /// The first committed entry that was replaced.
+        /// The first entry that is known to differ.
         first: Index,
-        /// The last replaced entry that is known to be committed.
+        /// The last entry that is known to be committed, or `first` if that is later.
         last: Index,
     },
     /// The cluster has refused a process on this data, because the original was running.

@@ -1,4 +1,5 @@
-//! A majority lost committed entries and has others in their place. The node that still has them ends.
+//! A majority lost committed entries and has others in their place. A follower whose history differs
+//! from its leader's ends.
 
 use engine::{Alarm, Channel, Event};
 use raft::types::Index;
@@ -106,6 +107,80 @@ fn a_node_with_entries_that_were_replaced_tells_the_others_and_ends() {
         lab.start(id);
         assert!(lab.has_alarm(id, Alarm::EntriesReplaced), "it is in a note");
     }
+}
+
+/// Node 3 has five writes, and is down. Nodes 1 and 2 were rolled back, and have made `writes` others in
+/// the same term.
+fn forked_within_a_term(writes: u64) -> Lab {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    let restart_and_write = |lab: &mut Lab, nodes: &[u64], key: &str, writes: u64| {
+        nodes.iter().for_each(|id| lab.start(*id));
+        lab.elect(1, &nodes[1..]);
+        for number in 0..writes {
+            lab.put(1, key, &number.to_string());
+            lab.go_on(nodes, 4);
+        }
+        lab.raft(1).term()
+    };
+    ALL.iter().for_each(|id| lab.crash(*id));
+    let old = [1, 2].map(|id| (id, lab.down[&id].image(Survival::All)));
+    let term = restart_and_write(&mut lab, &ALL, "lost", 5);
+    ALL.iter().for_each(|id| lab.crash(*id));
+    lab.net.clear();
+    lab.down.extend(old);
+    assert_eq!(restart_and_write(&mut lab, &[1, 2], "new", writes), term);
+    lab
+}
+
+/// The members that the alarm of node `id` names.
+fn named(lab: &Lab, id: u64) -> Vec<u64> {
+    lab.nodes[&id].core.replaced().iter().map(|it| it.node.0).collect()
+}
+
+#[test]
+fn a_reused_term_raises_the_alarm_whichever_side_leads() {
+    // The number of new writes, and the winner of an election after node 3 has returned.
+    for (writes, winner) in [(2, None), (5, None), (9, None), (2, Some(3)), (9, Some(1))] {
+        let mut lab = forked_within_a_term(writes);
+        if winner.is_some() {
+            for id in [1, 2] {
+                lab.crash(id);
+                lab.start(id);
+            }
+        }
+        lab.start(3);
+        let leader = winner.unwrap_or(1);
+        let followers: Vec<_> = ALL.into_iter().filter(|id| *id != leader).collect();
+        let ending = if leader == 3 { followers.clone() } else { vec![3] };
+        let logs = |lab: &Lab| ending.iter().map(|id| lab.raft(*id).last()).collect::<Vec<_>>();
+        let before = logs(&lab);
+        if winner.is_some() {
+            lab.elect(leader, &followers);
+        }
+        lab.go_on(&ALL, 15);
+
+        let case = format!("{writes} writes, winner {winner:?}");
+        assert_eq!(named(&lab, leader), ending, "{case}");
+        assert!(ALL.iter().all(|id| lab.has_alarm(*id, Alarm::EntriesReplaced)), "{case}");
+        assert_eq!(logs(&lab), before, "{case}");
+        for &id in &ending {
+            let error = (0..50).find_map(|_| lab.try_event(id, Event::Tick).err());
+            assert!(matches!(error, Some(StoreError::Replaced { .. })), "{case}: {error:?}");
+        }
+    }
+}
+
+#[test]
+fn a_displaced_node_with_another_history_stays_until_its_files_are_back() {
+    let mut lab = forked_within_a_term(9);
+    lab.start(3);
+    lab.event(3, Event::Displaced(Some("/log".into())));
+    lab.go_on(&ALL, 60);
+    assert!(lab.get(3, "lost").is_some());
+    assert_eq!(named(&lab, 3), [0; 0]);
+    lab.event(3, Event::Displaced(None));
+    lab.go_on(&ALL, 15);
+    assert_eq!(named(&lab, 1), [3]);
 }
 
 /// Only entries that a node knows to be committed are protected from replacement.

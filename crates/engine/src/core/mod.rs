@@ -81,10 +81,9 @@ use super::open::Parts;
 use crate::write::WriteError;
 use raft::Raft;
 use raft::message::{
-    Append, AppendSource, Effects, EntryRun, Input, IoToken, Message, ReadOutcome, Refusal,
-    Replicate,
+    Append, AppendSource, Effects, Input, IoToken, Message, ReadOutcome, Refusal, Replicate,
 };
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use raft::types::{EntryKind, Index, LogId, NodeId, Rules};
 use state::{Limits, Sweep};
 use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError};
@@ -803,7 +802,7 @@ impl<W> Core<W> {
                 None => return Ok(()),
             }
             // A displaced node must not exit, because its entries would be gone with it.
-            if let Some((first, last)) = self.committed_conflict(term, *prev, entries) {
+            if let Some((first, last)) = self.conflicting_entries(term, *prev, entries, &frames) {
                 if self.is_displaced() {
                     return Ok(());
                 }
@@ -824,32 +823,6 @@ impl<W> Core<W> {
             self.step_raft(Input::Receive(unsaid), actions)?;
         }
         self.step_raft_with(Input::Receive(envelope), &frames, (EntryKind::Noop, &[]), actions)
-    }
-
-    /// Checks a received append against the committed entries of this log. A leader has every entry
-    /// that was ever committed, unless a majority lost entries that it had acknowledged, because
-    /// its disks were rolled back or wiped. Then this log may be the last one with those entries,
-    /// so it must not be truncated.
-    ///
-    /// Returns the first committed entry that the leader has replaced, and the last committed
-    /// entry.
-    fn committed_conflict(
-        &self,
-        term: Term,
-        prev: LogId,
-        entries: &EntryRun,
-    ) -> Option<(Index, Index)> {
-        let (ours, commit) = (self.raft.terms(), self.raft.commit());
-        if term < self.raft.term() || prev.index > commit {
-            return None; // the protocol handles these
-        }
-        let runs = [prev].into_iter().chain(entries.terms.iter().copied());
-        let ends = entries.terms.iter().map(|run| run.index).chain([entries.last.next()]);
-        let mut theirs = runs.zip(ends).flat_map(|(run, end)| {
-            (run.index.0..end.0.min(commit.0 + 1)).map(move |index| (Index(index), run.term))
-        });
-        let other = theirs.find(|(index, term)| ours.at(*index).is_some_and(|own| own != *term));
-        other.map(|(first, _)| (first, commit))
     }
 
     /// Records a clean shutdown. Call it last, when no job is running.

@@ -1,10 +1,13 @@
-//! Committed entries that a majority lost, and that one node still has.
+//! Two histories of one cluster, after a majority has lost entries that it had acknowledged.
 //!
-//! That node must not follow the others, which have replaced the entries. So it exits and keeps its
-//! files (`StoreError::Replaced`). An operator may look at any node, so the node notifies the
-//! others first, and does nothing else for about a second. Each of them raises an alarm, which
-//! names the node and the entries, and records them in a marker file beside its database. The alarm
-//! ends when an operator has removed the member or given it another data directory.
+//! A follower whose history differs from its leader's may have the last copy of acknowledged writes.
+//! So it exits and keeps its files (`StoreError::Replaced`). It cannot tell which side was rolled
+//! back, because either side can win an election.
+//!
+//! An operator may look at any node, so the follower notifies the others first, and does nothing else
+//! for about a second. Each of them raises an alarm, which names the node and the entries, and records
+//! them in a marker file beside its database. The alarm ends when an operator has removed the member or
+//! given it another data directory.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +15,10 @@ use super::Core;
 use super::ending::{Cause, Ending};
 use crate::data_dir::Marker;
 use crate::messages::{Actions, Replaced};
-use raft::types::{Index, Membership, NodeId, Rules};
+use raft::message::EntryRun;
+use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
 use store::disk::marker::{read_marker, write_marker};
+use store::log::frame::Verified;
 use store::{Db, Disk, StoreError};
 use wire::Maintenance;
 
@@ -88,12 +93,42 @@ impl<W> Core<W> {
         Some(Replaced { node: self.us.node, first, last })
     }
 
-    /// Starts the countdown to exit. The cluster has replaced this node's entries from `first` on,
-    /// which were committed up to `last`.
+    /// Checks a received append against this log, before Raft sees it. Returns the first entry that is
+    /// known to differ, and the last committed one from there on.
+    pub(super) fn conflicting_entries(
+        &self,
+        term: Term,
+        prev: LogId,
+        entries: &EntryRun,
+        frames: &Verified<'_>,
+    ) -> Option<(Index, Index)> {
+        if term < self.raft.term() {
+            return None; // Raft rejects the append
+        }
+        // Raft takes entries with one term and index for equal. A rolled-back majority can reuse a
+        // term, and then only the chain differs. The commit index does not limit this check, because
+        // the histories may have forked long before the entry that reveals it.
+        let fork = self.reader.first_fork(prev, frames);
+        let first = fork.or_else(|| self.committed_conflict(prev, entries))?;
+        Some((first, self.raft.commit().max(first)))
+    }
+
+    /// The first committed entry that has another term in the leader's log. Raft would truncate it.
+    fn committed_conflict(&self, prev: LogId, entries: &EntryRun) -> Option<Index> {
+        let (ours, commit) = (self.raft.terms(), self.raft.commit());
+        let runs = [prev].into_iter().chain(entries.terms.iter().copied());
+        let ends = entries.terms.iter().map(|run| run.index).chain([entries.last.next()]);
+        let mut theirs = runs.zip(ends).flat_map(|(run, end)| {
+            (run.index.0..end.0.min(commit.0 + 1)).map(move |index| (Index(index), run.term))
+        });
+        let other = theirs.find(|(index, term)| ours.at(*index).is_some_and(|own| own != *term));
+        other.map(|(first, _)| first)
+    }
+
+    /// Starts the countdown to exit, for a result of [`Self::conflicting_entries`].
     pub(super) fn end_replaced(&mut self, first: Index, last: Index, actions: &mut Actions<W>) {
         self.begin_ending(Cause::Replaced { first, last });
-        telemetry::log!(ERROR, %first, %last, "these entries were committed, and the other nodes have replaced them: this node \
-         notifies them and exits");
+        telemetry::log!(ERROR, %first, %last, "these entries differ from the leader's; notifying the other nodes and exiting");
         self.report_replaced(actions);
     }
 
@@ -122,8 +157,7 @@ impl<W> Core<W> {
         if self.reports.0.insert(node, report) == Some(report) {
             return Ok(());
         }
-        telemetry::log!(ERROR, %node, %first, %last, "a node has exited because committed entries that it holds were replaced: a majority \
-         had lost them. Do not empty its directory before they are saved");
+        telemetry::log!(ERROR, %node, %first, %last, "a node has exited because the cluster has two histories; keep every node's directory");
         write_marker(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
     }
 }

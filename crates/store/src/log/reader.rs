@@ -248,6 +248,24 @@ impl LogReader {
         self.lock().id_at(index).map(|(id, _)| id.term)
     }
 
+    /// Compares this log with another one, which has `run` after `prev`. Returns the first of those
+    /// entries whose term is the same in both logs, but whose chain is not.
+    #[must_use]
+    pub fn first_fork(&self, prev: LogId, run: &frame::Verified<'_>) -> Option<Index> {
+        let next = run.frames().first()?;
+        let table = self.lock();
+        let own_chain = |id: LogId| {
+            let head = table.head(id.index).filter(|head| head.id == id);
+            head.map(|head| head.chain).or((id == table.base).then_some(table.base_chain))
+        };
+        if own_chain(prev).is_some_and(|chain| !next.continues(chain)) {
+            return Some(prev.index);
+        }
+        let mut shared = run.frames().iter().take_while(|it| it.id.index <= table.last());
+        let fork = shared.find(|it| own_chain(it.id).is_some_and(|chain| chain != it.chain));
+        fork.map(|it| it.id.index)
+    }
+
     /// One entry; `None`: compacted away, not written, or damaged.
     #[must_use]
     pub fn entry(&self, index: Index) -> Option<Entry> {

@@ -417,8 +417,8 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} lost committed entries, reports {{ $labels.instance }}"
           description: >-
-            A majority's disks were rolled back or wiped. The node that still has the entries has exited; see
-            replaced in /v1/status. Do not delete its data.
+            A majority's disks were rolled back or wiped. A node with another history than its leader has exited; see
+            replaced in /v1/status. Keep every node's data.
           runbook: docs/runbook.md#mmapdentriesreplaced
 
       - alert: MmapdCompactionFailed

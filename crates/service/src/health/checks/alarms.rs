@@ -3,6 +3,7 @@
 use super::capacity::describe_disk;
 use super::findings::{Findings, about};
 use super::{Facts, Report, members};
+use api::answers::Replaced;
 use api::findings::{self, Alarm, Kind};
 use api::health::HealthFinding;
 use api::health::Severity::{Advice, Failure};
@@ -83,7 +84,8 @@ fn details(Report { status, observed, .. }: &Report, alarm: Alarm) -> Vec<String
     }
     if alarm == Alarm::EntriesReplaced {
         details.extend(status.replaced.iter().map(|it| {
-            format!("Node {} still has entries {} to {}.", it.node, it.first_index, it.last_index)
+            let Replaced { node, first_index, last_index } = it;
+            format!("Node {node} exited, because its entries {first_index} to {last_index} differ from its leader's.")
         }));
     }
     let Some(observed) = observed else { return details };
