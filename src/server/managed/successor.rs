@@ -14,7 +14,7 @@ use crate::exit::Fatal;
 use ::files::shell_word;
 use credentials::pki::Roster;
 use replica::node::Handle;
-use replica::node::bootstrap::describe_unrecovered;
+use replica::node::bootstrap::Successor;
 use replica::node::offline::Files;
 use replica::peers::inquiry::succession;
 use settings::{Config, TlsFiles};
@@ -24,31 +24,21 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The file has the old cluster's ID, the successor's URL and, if it is known, the last recovered entry,
-/// separated by spaces.
 fn marker(tls: &TlsFiles) -> PathBuf {
     tls.roster().with_file_name("successor")
 }
 
-struct Successor {
-    url: String,
-    last_entry: Option<u64>,
-}
-
-impl Successor {
-    /// `committed` is this node's last committed entry.
-    fn explain(self, config: &Config, roster: &Roster, committed: u64) -> Fatal {
-        let unrecovered = describe_unrecovered(self.last_entry, committed);
-        conflict(format!(
-            "`mmapd recover` has replaced cluster {}, and its successor responded at {}. \
-             {unrecovered}, so keep its directory; `mmapd export {} {}` prints its \
-             keys. Run `mmapd join` with an empty directory",
-            roster.cluster,
-            self.url,
-            shell_word(&config.storage.db),
-            shell_word(&config.storage.log),
-        ))
-    }
+/// `committed` is this node's last committed entry.
+fn explain(successor: &Successor, config: &Config, roster: &Roster, committed: u64) -> Fatal {
+    conflict(format!(
+        "`mmapd recover` has replaced cluster {}, and its successor responded at {}. {}, so keep its \
+         directory; `mmapd export {} {}` prints its keys. Run `mmapd join` with an empty directory",
+        roster.cluster,
+        successor.member,
+        successor.describe_unrecovered(committed),
+        shell_word(&config.storage.db),
+        shell_word(&config.storage.log),
+    ))
 }
 
 /// The last committed entry of a node that is not running; 0 if its files are unreadable.
@@ -59,13 +49,8 @@ fn stored_commit(config: &Config) -> u64 {
 
 /// Fails if this node has met its cluster's successor before.
 pub(crate) fn refuse_known(config: &Config, roster: &Roster) -> Result<(), Fatal> {
-    let text = files::read(&marker(&config.tls))?;
-    let mut words = text.split_whitespace();
-    let Some(url) = words.next().filter(|it| *it == roster.cluster).and(words.next()) else {
-        return Ok(());
-    };
-    let last_entry = words.next().and_then(|it| it.parse().ok());
-    Err(Successor { url: url.into(), last_entry }.explain(config, roster, stored_commit(config)))
+    let known = Successor::decode(&files::read(&marker(&config.tls))?, &roster.cluster);
+    known.map_or(Ok(()), |it| Err(explain(&it, config, roster, stored_commit(config))))
 }
 
 /// Fails if the cluster has a successor, so that the node does not serve a single request.
@@ -76,7 +61,7 @@ pub(crate) fn refuse_succeeded(config: &Config) -> Result<(), Fatal> {
     let Some(roster) = files::read_roster(&config.tls)? else { return Ok(()) };
     refuse_known(config, &roster)?;
     let found = block_on(async { Ok(search(config, &roster, |_| true, STARTUP_TIMEOUT).await) })?;
-    found.map_or(Ok(()), |it| Err(it.explain(config, &roster, stored_commit(config))))
+    found.map_or(Ok(()), |it| Err(explain(&it, config, &roster, stored_commit(config))))
 }
 
 /// Returns when a successor responds in place of a peer.
@@ -97,7 +82,7 @@ pub(crate) async fn until_succeeded(handle: &Handle, config: &Config) -> Fatal {
         if let Ok(Some(roster)) = files::read_roster(&config.tls)
             && let Some(found) = search(config, &roster, is_missed, TIMEOUT).await
         {
-            return found.explain(config, &roster, handle.status().commit_index);
+            return explain(&found, config, &roster, handle.status().commit_index);
         }
     }
 }
@@ -111,12 +96,10 @@ async fn search(
     let peers = roster.members.iter().filter(|(id, _)| **id != config.node.id && is_asked(**id));
     let requests = peers.map(|(_, peer)| async move {
         let last_entry = succession(&peer.url, roster, timeout).await?.last_entry;
-        Some(Successor { url: peer.url.clone(), last_entry })
+        Some(Successor { member: peer.url.clone(), last_entry })
     });
     let found = join_all(requests).await.into_iter().flatten().next()?;
-    let entry = found.last_entry.map(|it| format!(" {it}")).unwrap_or_default();
     // With a full disk the node stops too, and its next start asks again.
-    let _ =
-        files::write(&marker(&config.tls), &format!("{} {}{entry}\n", roster.cluster, found.url));
+    let _ = files::write(&marker(&config.tls), &found.encode(&roster.cluster));
     Some(found)
 }

@@ -181,9 +181,15 @@ fn an_old_majority_that_returns_beside_the_successor_serves_no_clients() {
     pods.waits(2, "node 1 belongs to a cluster that has replaced this node's");
     pods.waits(1, "back up both");
 
-    // The proof outlasts the successor's process, but not its data.
+    // The proof outlasts the successor's data and this node's process, even if its file is corrupt.
     pods.waits(3, "mmapctl backup --stale");
-    pods.node(1).kill();
+    let markers = [2, 3].map(|id| pods.volume(id).join("db.mmapd.successor"));
+    wait("the markers", || markers.iter().all(|it| it.exists()).then_some(()));
+    pods.wipe(&[1]);
+    fs::write(&markers[1], "?").expect("a file");
+    pods.restart_with("", &[2, 3]);
+    pods.waits(2, "node 1 belongs to a cluster that has replaced this node's");
+    pods.waits(3, "db.mmapd.successor on each of its nodes");
     for (method, query) in [("PUT", ""), ("GET", "?consistency=stale")] {
         let reply = pods.ask_as(TOKEN, 2, method, &format!("/v1/keys/k{query}"), "");
         assert_eq!(reply.expect("a response").status, 503);
@@ -192,7 +198,8 @@ fn an_old_majority_that_returns_beside_the_successor_serves_no_clients() {
         pods.ask_as(TOKEN, 2, "GET", "/v1/backup?consistency=stale", "")
             .filter(|it| it.status == 200)
     });
-    pods.wipe(&[1]);
-    pods.spawn(&[1]);
+
+    markers.iter().for_each(|it| fs::remove_file(it).expect("a marker"));
+    pods.restart_with("", &ALL);
     pods.put(2, "resumed");
 }

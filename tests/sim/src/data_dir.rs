@@ -64,9 +64,14 @@ fn markers_of_a_voter() -> SimDisk {
     let dir = data_dir(&disk);
     dir.join(&place(OLD)).unwrap();
     dir.save_initial_member(&member(true, false)).unwrap();
-    for marker in
-        [Marker::Started, Marker::Claimed, Marker::Duplicate, Marker::Replaced, Marker::Frozen]
-    {
+    for marker in [
+        Marker::Started,
+        Marker::Claimed,
+        Marker::Duplicate,
+        Marker::Replaced,
+        Marker::Frozen,
+        Marker::Successor,
+    ] {
         dir.write(marker, &[]).unwrap();
     }
     disk

@@ -6,6 +6,7 @@
 //! | `automatic` | whether an empty node with automatic membership bootstraps, joins or waits |
 //! | `auto_join` | what the leader answers to such a node, or to one whose data may be outdated |
 //! | `recovery` | how the survivors of such a cluster create its successor |
+//! | `successor` | whether a recovery has replaced a node's cluster |
 //! | `old_members` | whether another member rules out `mmapd recover` |
 
 mod agree;
@@ -14,6 +15,7 @@ mod automatic;
 mod initial_member;
 mod old_members;
 mod recovery;
+mod successor;
 
 pub use agree::{BootstrapReply, Decision, listed};
 pub use auto_join::{Applicant, Denial, LeaderKnowledge, StoredData};
@@ -21,3 +23,4 @@ pub use automatic::{Observations, Step};
 pub use initial_member::{InitialMember, Source};
 pub use old_members::{Objection, OldMember, RecoveredData};
 pub use recovery::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};
+pub use successor::{OtherClusters, Successor};

@@ -19,6 +19,8 @@ pub enum Marker {
     Replaced,
     /// The node has stopped acknowledging entries, for `cluster.recover`.
     Frozen,
+    /// Contains the [`crate::bootstrap::Successor`] that a node with automatic membership has met.
+    Successor,
     /// Contains [`Joined`].
     Joined,
     /// Contains [`InitialMember`].
@@ -45,11 +47,12 @@ enum Subject {
 impl Marker {
     /// In the order of removal. Without `Started`, the two markers before it would describe a place
     /// that was never used.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Claimed,
         Self::Duplicate,
         Self::Replaced,
         Self::Frozen,
+        Self::Successor,
         Self::Joined,
         Self::InitialMember,
         Self::Started,
@@ -64,6 +67,7 @@ impl Marker {
             Self::Duplicate => "duplicate",
             Self::Replaced => "replaced",
             Self::Frozen => "frozen",
+            Self::Successor => "successor",
             Self::Joined => "joined",
             Self::InitialMember => "founder",
             Self::Started => "started",
@@ -80,7 +84,9 @@ impl Marker {
 
     fn subject(self) -> Subject {
         match self {
-            Self::Claimed | Self::Duplicate | Self::Replaced | Self::Frozen => Subject::Incident,
+            Self::Claimed | Self::Duplicate | Self::Replaced | Self::Frozen | Self::Successor => {
+                Subject::Incident
+            }
             Self::Joined | Self::InitialMember | Self::Started => Subject::Place,
             Self::Vacate | Self::Recovered => Subject::Change,
         }
@@ -198,6 +204,7 @@ impl DataDir {
             | Marker::Duplicate
             | Marker::Replaced
             | Marker::Frozen
+            | Marker::Successor
             | Marker::Started
             | Marker::Vacate
             | Marker::Recovered => true,
@@ -223,9 +230,11 @@ impl DataDir {
             Marker::InitialMember => save_place().and_then(|()| self.remove(marker)),
             // Its alarm ends.
             Marker::Replaced => self.remove(marker),
-            Marker::Claimed | Marker::Duplicate | Marker::Frozen | Marker::Started => {
-                self.write(marker, &[])
-            }
+            Marker::Claimed
+            | Marker::Duplicate
+            | Marker::Frozen
+            | Marker::Successor
+            | Marker::Started => self.write(marker, &[]),
             // The draft's database is published first, after the old data has left.
             Marker::Recovered if !self.disk.exists(&self.draft(DraftKind::Restore).db)? => {
                 self.write(marker, &[])

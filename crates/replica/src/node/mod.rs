@@ -167,7 +167,8 @@ impl Node {
         }
         let (leader_sender, leader) = sync::watch::channel(core.raft().leader());
         let (unavailable_sender, unavailable) = sync::watch::channel(None);
-        let is_superseded = Arc::default();
+        let recorded_clusters = engine::bootstrap::OtherClusters::load(dir, us.cluster)?;
+        let is_superseded = Arc::new(recorded_clusters.successor().is_some().into());
         let (status_sender, status) = sync::watch::channel(Arc::default());
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
@@ -208,6 +209,7 @@ impl Node {
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
                 is_superseded: Arc::clone(&is_superseded),
+                recorded_clusters,
                 published: core.published(),
                 archive_log,
                 applied,

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::split::OtherClusters;
-use super::{CLAIM_TIMEOUT, LONG_PAUSE, PAUSE, Startup, StartupError, client, poll, recovery};
+use super::{
+    CLAIM_TIMEOUT, LONG_PAUSE, PAUSE, Startup, StartupError, client, poll, recovery, split,
+};
 use crate::node::clock::wall_ms;
 use crate::node::handle::Handle;
 use crate::node::options::cluster_settings;
@@ -206,26 +207,29 @@ async fn apply(
 /// makes a removed node a member again when its ID is admitted. Without `cluster.automatic`, it never
 /// returns. `report` receives the reason while the cluster denies this node or has a successor.
 pub async fn until_replaced(
+    dir: &DataDir,
     handle: &Handle,
     config: &Config,
     credentials: &Credentials,
     report: impl Fn(Option<String>),
 ) {
+    let mut others = handle.shared.recorded_clusters.clone();
+    report(split::obstacle(&others, dir, handle));
     let Some(Ok(client)) = config.cluster.automatic.then(|| client(credentials)) else {
         return std::future::pending().await;
     };
     let mut denial = None;
     let mut reported = None;
-    let mut others = OtherClusters::default();
     let mut check_at = Instant::now();
     loop {
         let is_suspect =
             handle.status().alarms.contains(&Alarm::OtherCluster) || !others.is_empty();
-        let mut obstacle = denial.as_ref().map(Denial::to_string);
         if is_suspect || Instant::now() >= check_at {
-            obstacle = others.check(&client, handle, config).await.or(obstacle);
+            split::check(&mut others, dir, &client, handle, config).await;
             check_at = Instant::now() + SPLIT_PAUSE;
         }
+        let obstacle =
+            split::obstacle(&others, dir, handle).or(denial.as_ref().map(Denial::to_string));
         if let Some(why) = obstacle.as_ref().filter(|_| obstacle != reported) {
             telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");
         }

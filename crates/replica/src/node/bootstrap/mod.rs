@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 pub use automatic::{Prepare, rejoin, until_replaced};
 pub use engine::bootstrap::{
     Applicant, Denial, InitialMember, Objection, OldMember, RecoveredData, RecoveryReport,
+    Successor,
 };
 pub use engine::data_dir::{Joined, MissingData, StartupAction};
 pub use recovery::{
     DraftRecovery, is_survivor, recover, recovery_hint, recovery_report, until_recovery,
 };
-pub use split::describe_unrecovered;
 
 use super::options::cluster_settings;
 use super::random::random_u64;
