@@ -9,7 +9,7 @@
 //! | `layout`, `inventory` | the names of objects, and what a listing of them can restore |
 //! | `lineage` | which of several clusters' archives a restore takes |
 //! | `witness` | whether the archives show that a recovery would leave, or has left, two clusters |
-//! | `record` | what the cluster stores about its archive |
+//! | `record`, `predecessor_urls` | what the cluster stores about its archive, and about those of its predecessors |
 //! | `target`, `writers`, `schedule`, `retention` | pure decisions: where to write, whether another cluster writes there, what is due, what has expired |
 //! | `leader`, `follower`, `log` | the order of the requests that carry out those decisions |
 //! | `status` | what the last check found, and what is failing |
@@ -25,6 +25,7 @@ mod leader;
 pub mod lineage;
 mod log;
 mod maintainer;
+mod predecessor_urls;
 mod record;
 mod retention;
 mod schedule;
@@ -37,6 +38,7 @@ pub use fault::Fault;
 pub use host::{Bucket, Host, Observed, Snapshot};
 pub use log::Uploader;
 pub use maintainer::Maintainer;
+pub use predecessor_urls::PredecessorUrls;
 pub use record::{Record, RecordedFull};
 pub use schedule::Timing;
 pub use status::Archiver;

@@ -77,6 +77,14 @@ impl ConflictingCluster {
         let Summary { cluster, last, written_ms, .. } = other;
         Some(Self { cluster: cluster.clone(), relationship, last: *last, written_ms: *written_ms })
     }
+
+    /// The conflicting clusters among `others`. Of an archive and its replicas, the newest counts.
+    pub fn among<'a>(own: &Summary, others: impl Iterator<Item = &'a Summary>) -> Vec<Self> {
+        let mut found: Vec<_> = others.filter_map(|other| Self::of(own, other)).collect();
+        found.sort_by(|a, b| (&a.cluster, b.last).cmp(&(&b.cluster, a.last)));
+        found.dedup_by(|a, b| a.cluster == b.cluster);
+        found
+    }
 }
 
 impl std::fmt::Display for ConflictingCluster {
@@ -181,6 +189,13 @@ mod tests {
                 "{own} {other} {last} {written_ms}"
             );
         }
+    }
+
+    #[test]
+    fn an_outdated_replica_does_not_hide_its_original() {
+        let copies = [11, 13, 12].map(|last| Summary { last, ..archive("a") });
+        let found = ConflictingCluster::among(&archive("bA"), copies.iter());
+        assert_eq!(found.iter().map(|it| it.last).collect::<Vec<_>>(), [13]);
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub const ACCESS_SETTINGS: [&str; 5] = [
 
 /// The row of [`Table::Archive`] that the archiver maintains.
 pub const RECORD: &[u8] = b"record";
+/// The row of [`Table::Archive`] with the backup URLs of the clusters that this one has replaced.
+pub const PREDECESSOR_URLS: &[u8] = b"predecessor-urls";
 /// The row of [`Table::Archive`] that holds [`View::ancestors`].
 const ANCESTORS: &[u8] = b"ancestors";
 /// The row with their [`Ancestor::replaced_ms`], for the first ones that have it.
@@ -67,6 +69,8 @@ pub struct InheritedBackups {
     pub settings: Vec<(String, Option<String>)>,
     /// The row [`RECORD`].
     pub record: Option<Vec<u8>>,
+    /// The row [`PREDECESSOR_URLS`].
+    pub predecessor_urls: Option<Vec<u8>>,
 }
 
 /// Streams a checkpoint without its history. Returns `None` if its rules need the history.
@@ -131,7 +135,7 @@ pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
 
 /// Replaces the archive's record, so that a new cluster begins its own archive.
 pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), StoreError> {
-    let InheritedBackups { settings, record } = inherited;
+    let InheritedBackups { settings, record, predecessor_urls } = inherited;
     let version = View::new(db.published().snapshot()).catalog_version(Table::Settings)?;
     let rows = settings.iter().cloned().map(|(name, value)| (name.into(), value.map(Into::into)));
     let request = Command::Batch(Vec::new()).into();
@@ -139,8 +143,10 @@ pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), 
     let mut txn = db.begin();
     let mut state = State::new(&mut txn, index, &request, &Limits::PRODUCTION)?;
     state.drop_table(Table::Archive)?;
-    if let Some(record) = record {
-        state.add_row(Table::Archive, RECORD, record)?;
+    for (name, row) in [(RECORD, record), (PREDECESSOR_URLS, predecessor_urls)] {
+        if let Some(row) = row {
+            state.add_row(Table::Archive, name, row)?;
+        }
     }
     if !settings.is_empty() {
         state.change_catalog(Table::Settings, version, &rows.collect::<Vec<_>>())?;

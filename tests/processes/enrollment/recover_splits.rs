@@ -146,3 +146,25 @@ fn backups_continue_beside_the_replica_and_never_fill_an_empty_mount_point() {
     assert_eq!(findings(&site, "mmapctl", "backup-url-moved"), []);
     assert_eq!(findings(&site, "mmapctl", "second-cluster"), []);
 }
+
+#[test]
+fn a_recovery_from_a_replica_notices_the_old_site_at_the_original_url() {
+    let mut site = production();
+    kill_all(&mut site);
+    site.ok("cp -a archive replica; mv archive unreachable");
+    let options = "--dir 1/data --advertise $M1 --ca-dir saved --from replica";
+    site.ok(&format!("{RECOVER} {options}"));
+    site.start(1, "recover --majority-is-lost");
+    let [old, new] = [0, 1].map(|machine| mmapctl(&site, machine));
+    site.ok(&format!("{new} backups enable $PWD/replica; {new} events ack"));
+    wait("a healthy cluster", || site.run(&format!("{new} health")).ok());
+    assert!(!site.path("archive").exists());
+
+    site.ok("mv unreachable archive");
+    site.restart(0);
+    site.ok(&format!("{old} put order again"));
+    let found = finding(&site, &new, "second-cluster");
+    assert_eq!(found.severity, Severity::Failure);
+    assert_has(&found.observed, &["has archived log entries that this cluster"]);
+    assert_eq!(site.ok("ls archive"), site.ok(&format!("{old} cluster id")));
+}

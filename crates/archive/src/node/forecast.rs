@@ -3,13 +3,16 @@
 //! Every node restores for itself, so each tests its own key and directory. The leader also lists
 //! the other archives. This runs on its own thread, so that they cannot delay this cluster's backups.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, absolute};
 use std::sync::{MutexGuard, PoisonError};
+use std::thread::{self, Scope};
 
 use super::Shared;
 use super::neighbours::Neighbours;
+use super::predecessors::Listings;
 use crate::bucket::Bucket;
 use crate::destination::{Destination, local_path};
 use crate::encryption::{Identities, Recipients};
@@ -34,6 +37,8 @@ pub(super) struct Forecast {
     others: Option<OtherArchives>,
     /// Why the last listing failed.
     error: Option<String>,
+    /// The last successful listing of each predecessor's URL. No restore looks there.
+    pub(super) at_predecessor_urls: BTreeMap<String, Vec<(String, Summary)>>,
 }
 
 #[derive(Clone, Debug)]
@@ -45,6 +50,11 @@ struct OtherArchives {
 
 impl Shared {
     pub(super) fn keep_forecast(&self) {
+        thread::scope(|scope| self.keep_forecast_in(scope));
+    }
+
+    fn keep_forecast_in<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
+        let mut predecessors = Listings::new();
         let mut neighbours = Neighbours::default();
         let mut root = None;
         let mut due = 0;
@@ -62,6 +72,7 @@ impl Shared {
                     self.test_node(&target);
                     due = now + seen.timing.check();
                     if leads.is_some() {
+                        self.list_predecessors(scope, &target, &mut predecessors);
                         let listed = self.list_others(&target, &mut root, &mut neighbours);
                         if matches!(listed, Err(Fault::Unavailable(_))) {
                             due = now + seen.timing.check() / 10;
@@ -79,7 +90,7 @@ impl Shared {
         Some((self.archiver.target(seen)?, seen.leads))
     }
 
-    fn forecast(&self) -> MutexGuard<'_, Forecast> {
+    pub(super) fn forecast(&self) -> MutexGuard<'_, Forecast> {
         self.forecast.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -126,15 +137,16 @@ impl Shared {
         }
     }
 
-    /// The conflicting clusters in the last listing. This also works while the cluster cannot write
+    /// The conflicting clusters in the last listings. This also works while the cluster cannot write
     /// its own archive.
     pub(super) fn conflicting_clusters(&self) -> Vec<ConflictingCluster> {
         let Ok(predecessors) = self.host.predecessors() else { return Vec::new() };
         let own =
             Summary { cluster: self.host.node.cluster_id(), predecessors, ..Summary::default() };
         let forecast = self.forecast();
-        let others = forecast.others.iter().flat_map(|it| &it.found);
-        others.filter_map(|(_, other)| ConflictingCluster::of(&own, other)).collect()
+        let at_own_url = forecast.others.iter().map(|it| &it.found);
+        let others = at_own_url.chain(forecast.at_predecessor_urls.values()).flatten();
+        ConflictingCluster::among(&own, others.map(|(_, summary)| summary))
     }
 
     pub(super) fn restore_evidence(&self, seen: &Observed) -> RestoreEvidence {

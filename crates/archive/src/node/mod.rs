@@ -5,6 +5,7 @@ mod destination;
 mod forecast;
 mod host;
 mod neighbours;
+mod predecessors;
 mod probe;
 
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};

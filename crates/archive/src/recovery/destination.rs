@@ -7,7 +7,7 @@ use super::{Inputs, Plan};
 use crate::destination::{absolute_url, access_settings, location};
 use crate::error::Error;
 use crate::safeguards::inherited_recipients;
-use archiver::{Record, Target, trim_url};
+use archiver::{PredecessorUrls, Record, Target, trim_url};
 use settings::cluster::{Stored, decode};
 use settings::{Backup, Config};
 use state::backup::{ACCESS_SETTINGS, InheritedBackups};
@@ -96,6 +96,9 @@ pub(super) fn inherit(plan: &Plan<'_>, newest: &View) -> Result<InheritedBackups
         return Ok(InheritedBackups {
             settings: Vec::from_iter(settings),
             record: inherited_recipients(newest)?,
+            // The URL does not move. And empty nodes recover independently, perhaps with a release
+            // that would not write this row.
+            predecessor_urls: None,
         });
     }
     let mut stored = known_settings(config, newest)?;
@@ -115,7 +118,16 @@ pub(super) fn inherit(plan: &Plan<'_>, newest: &View) -> Result<InheritedBackups
     let record = first_record(&config.with_stored(&stored).backup.url, given, newest)?;
     let names = ACCESS_SETTINGS.into_iter().chain([URL, RECIPIENTS]);
     let settings = names.map(|name| (name.to_owned(), stored.remove(name))).collect();
-    Ok(InheritedBackups { settings, record })
+    let predecessor_urls =
+        if is_rehearsal { None } else { predecessor_urls(plan, newest)?.encode() };
+    Ok(InheritedBackups { settings, record, predecessor_urls })
+}
+
+fn predecessor_urls(plan: &Plan<'_>, newest: &View) -> Result<PredecessorUrls, Error> {
+    let recorded = Some(Record::of(newest)?.target.url).filter(|it| !it.is_empty());
+    // A restored directory has forgotten the original's URL.
+    let url = recorded.or_else(|| plan.witness()?.inventory.fulls.last()?.manifest.url.clone());
+    Ok(PredecessorUrls::of(newest)?.of_successor(&url.unwrap_or_default()))
 }
 
 /// It has `url` if the predecessor's archive is there, so that the leader notices an empty mount point.
@@ -141,6 +153,8 @@ pub(super) fn changes_to(
 ) -> Result<InheritedBackups, Error> {
     let stored = decode(&restored.catalog(Table::Settings)?.rows);
     backups.settings.retain(|(name, value)| stored.get(name) != value.as_ref());
-    backups.record.take_if(|_| restored.rules() < rules::ARCHIVE_RECORD);
+    if restored.rules() < rules::ARCHIVE_RECORD {
+        backups = InheritedBackups { settings: backups.settings, ..InheritedBackups::default() };
+    }
     Ok(backups)
 }
