@@ -501,7 +501,11 @@ fn no_plan_for_a_bug_breaks_a_recovery() {
 
 #[test]
 fn no_plan_for_a_bug_hides_a_second_cluster() {
-    run_seeds(|_| Plan::Splits, &["sibling_ignored"], splits::SITUATIONS);
+    run_seeds(
+        |_| Plan::Splits,
+        &["older_url_forgotten", "sibling_ignored", "successor_forgotten"],
+        splits::SITUATIONS,
+    );
 }
 
 /// `tests/mutants/bugs` runs this with each of `bugs`, from `crates/*/bugs`. Each of `situations` must occur.

@@ -3,14 +3,18 @@
 //!
 //! | promise | holds |
 //! |---|---|
-//! | two clusters that archive writes both have an open incident | after two checks with a quorum and the archive |
+//! | of two clusters that archive writes, both have an open incident if they share a URL, and otherwise the successor | after two checks with a quorum and the archive |
 //! | an incident names a predecessor only if that has uploaded since the recovery | always |
 //! | a recovery is refused only if its cluster has uploaded in both windows, or has a successor | always |
 //! | a successor has every acknowledged write of its survivor and the archive | always |
+//! | a node rejects clients if and only if it has met a successor of its cluster | also after restarts |
+
+mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use archiver::lineage::successors;
+use archiver::PredecessorUrls;
+use archiver::lineage;
 use archiver::witness::{
     ConflictingCluster, Growth, Relationship, ReportedClusters, growth, window_ms,
 };
@@ -20,16 +24,20 @@ use state::events::{ACKNOWLEDGED, RIVALS};
 use state::{ClusterEvent, Command, EventKind, Request, Table, View};
 
 use super::World;
+use successors::Encounter;
 
 const TICKS: u64 = 1200;
 const UPLOAD_TICKS: u64 = 5;
 const CHECK_TICKS: u64 = 10 * UPLOAD_TICKS;
+/// The first cluster's backup URL, and those of its replicas.
+const URLS: [&str; 3] = ["s3://first", "s3://second", "s3://third"];
 
 pub(super) const SITUATIONS: &[&str] = &[
     "acknowledged an incident",
     "included a late upload",
     "overrode a refusal",
     "recovered a successor",
+    "remembered a successor",
     "refused for a growing archive",
     "refused for a successor",
     "reported a predecessor",
@@ -37,6 +45,7 @@ pub(super) const SITUATIONS: &[&str] = &[
     "reported a successor",
     "required an incident",
     "required an incident again",
+    "required an incident about another URL",
 ];
 
 /// A run of `mmapd recover` that watches the archive.
@@ -52,6 +61,10 @@ struct Life {
     created_at: u64,
     acknowledged_at: u64,
     is_idle: bool,
+    /// The clusters that it has replaced, directly or through others.
+    replaced: BTreeSet<u128>,
+    url: String,
+    predecessor_urls: PredecessorUrls,
     /// The tick of each upload, and that of the newest write in it.
     uploads: Vec<(u64, u64)>,
 }
@@ -64,6 +77,7 @@ struct Splits {
     offline: BTreeSet<u64>,
     /// Since when each node has led with a quorum and reached the archive.
     able_since: BTreeMap<u64, u64>,
+    encounters: BTreeMap<u64, Encounter>,
 }
 
 impl World {
@@ -72,7 +86,7 @@ impl World {
         (0..30).for_each(|_| self.chaos_tick(u64::MAX));
         self.first_upload();
         let mut splits = Splits::default();
-        splits.lives.insert(self.cluster.unwrap(), Life::default());
+        splits.lives.insert(self.cluster.unwrap(), Life { url: URLS[0].into(), ..Life::default() });
         for _ in 0..TICKS {
             self.now += 1;
             if self.rng.below(15) == 0 {
@@ -80,6 +94,7 @@ impl World {
             }
             for id in self.ids() {
                 self.watch_archive(&mut splits, id);
+                self.look_for_successor(&mut splits, id);
                 self.serve(&mut splits, id);
             }
             while let Some(flight) = self.lab.net.pop_front() {
@@ -115,7 +130,7 @@ impl World {
     fn begin_recovery(&mut self, splits: &mut Splits, id: u64) {
         let cluster = self.lab.clusters[&id];
         let summaries: Vec<_> = self.archives.values().map(|it| it.summary.clone()).collect();
-        if !successors(&summaries, &format!("{cluster:032x}")).is_empty() {
+        if !lineage::successors(&summaries, &format!("{cluster:032x}")).is_empty() {
             self.count("refused for a successor");
         } else if self.archives.contains_key(&cluster) {
             self.stop(id);
@@ -169,9 +184,17 @@ impl World {
         for key in keys {
             assert!(self.lab.get(id, &key).is_some(), "the successor lacks {key}");
         }
-        splits
-            .lives
-            .insert(self.lab.clusters[&id], Life { created_at: self.now, ..Life::default() });
+        let predecessor = &splits.lives[&old];
+        let is_from_replica = self.rng.below(3) == 0;
+        let url = if is_from_replica { URLS[self.rng.index(URLS.len())] } else { &predecessor.url };
+        let life = Life {
+            created_at: self.now,
+            replaced: predecessor.replaced.iter().copied().chain([old]).collect(),
+            url: url.into(),
+            predecessor_urls: predecessor.predecessor_urls.of_successor(&predecessor.url),
+            ..Life::default()
+        };
+        splits.lives.insert(self.lab.clusters[&id], life);
     }
 
     /// One tick of a node, its clients and its archiver.
@@ -204,12 +227,11 @@ impl World {
     }
 
     fn check_archives(&mut self, splits: &Splits, id: u64) {
-        let own = self.summary(id);
-        let clusters: Vec<_> = self
-            .archives
-            .values()
-            .filter_map(|it| ConflictingCluster::of(&own, &it.summary))
-            .collect();
+        let Life { url, predecessor_urls, .. } = &splits.lives[&self.lab.clusters[&id]];
+        let urls: Vec<_> = predecessor_urls.to_list(url).chain([url.as_str()]).collect();
+        let listed = self.archives.iter().filter(|(it, _)| urls.contains(&&*splits.lives[*it].url));
+        let clusters =
+            ConflictingCluster::among(&self.summary(id), listed.map(|(_, it)| &it.summary));
         let mut reported = self.reported_clusters(id);
         if !reported.add(&clusters) {
             return;
@@ -253,13 +275,17 @@ impl World {
             *written_at > own.created_at.max(own.acknowledged_at)
                 && self.now >= able_since.max(*uploaded_at) + 2 * CHECK_TICKS
         };
-        let mut others = splits.lives.iter().filter(|(other, _)| **other != cluster);
-        if let Some((other, _)) = others.find(|(_, life)| life.uploads.iter().any(is_overdue)) {
+        let mut others = splits.lives.iter().filter(|(other, life)| {
+            **other != cluster && (life.url == own.url || own.replaced.contains(*other))
+        });
+        if let Some((other, life)) = others.find(|(_, life)| life.uploads.iter().any(is_overdue)) {
             assert!(
                 self.open_incident(id).is_some(),
                 "cluster {cluster:x} does not report {other:x}"
             );
-            self.count(if own.acknowledged_at == 0 {
+            self.count(if life.url != own.url {
+                "required an incident about another URL"
+            } else if own.acknowledged_at == 0 {
                 "required an incident"
             } else {
                 "required an incident again"
