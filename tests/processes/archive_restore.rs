@@ -277,7 +277,7 @@ fn a_wrong_clock_is_outvoted_or_named() {
     let (stream, expected) = if output.status.success() {
         (&output.stdout, format!("verified: revision {order} "))
     } else {
-        (&output.stderr, format!("Use --revision {order} "))
+        (&output.stderr, format!("use --revision {order} "))
     };
     has(&String::from_utf8_lossy(stream), &expected);
     has(&String::from_utf8_lossy(&output.stderr), "a clock was wrong");
@@ -297,7 +297,7 @@ fn a_wrong_clock_is_outvoted_or_named() {
     }
     let (output, _) = it.restore(&["--at", &after_order], 1);
     has(&output, &format!("a clock was wrong: revision {fast} is stamped"));
-    has(&output, &format!("Use --revision {before} "));
+    has(&output, &format!("use --revision {before} "));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::archives::Archives;
 use crate::destination::Destination;
 use crate::encryption::Identities;
-use crate::error::Error;
+use crate::error::{Error, Remedy, Selector};
 use crate::recovery::{ArchiveUrl, FoundArchive, Growth, Inputs, Plan, PlanError, plan};
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
@@ -26,7 +26,7 @@ pub fn prepare_bootstrap(
     config: &Config,
     say: &dyn Fn(String),
 ) -> Result<(), String> {
-    prepare(dir, config, say).map_err(explain)
+    prepare(dir, config, say).map_err(|error| error.explain(Selector::Setting))
 }
 
 /// Writes the draft of the successor that `cluster.recover` asks for, from the newest survivor or from
@@ -53,7 +53,7 @@ pub fn draft_successor(
         } else {
             ""
         };
-        explain(error) + remedy
+        format!("{error}{remedy}")
     })?;
     let drafted = draft_recovery(dir, config, |draft| {
         let point = fill_successor(&plan, draft)?;
@@ -63,7 +63,7 @@ pub fn draft_successor(
         }
         Ok::<_, Error>(point)
     });
-    let (done, point) = drafted.map_err(explain)?;
+    let (done, point) = drafted.map_err(|error| error.explain(Selector::Setting))?;
     telemetry::log!(WARN, source = ?plan.source, %point, keys = done.keys, "prepared the recovery; later writes are lost");
     Ok(())
 }
@@ -83,19 +83,14 @@ fn inputs<'a>(config: &'a Config, survivor: Option<&'a Survey>) -> Inputs<'a> {
 
 /// The node retries after an error, and then includes what has arrived in the archive meanwhile.
 fn fill_successor(plan: &Plan<'_>, draft: &mut Draft) -> Result<Point, Error> {
-    let filled = plan.fill(draft, |_| ()).map_err(|error| match error.remedy() {
-        Some(remedy) => Error::NotCovered(format!("{error}; {remedy}")),
-        None => error,
-    })?;
+    let filled = plan.fill(draft, |_| ())?;
     if let Some(found) = plan.archive.as_ref().filter(|_| plan.inputs.target == Target::Latest)
         && found.watch(filled.interval)? != Growth::None
     {
-        return Err(Error::NotCovered(format!(
-            "{} is still growing, so the old cluster may be running; the recovery waits until that \
-             ends, unless you use --revision {}",
-            found.url(),
-            filled.point.index
-        )));
+        return Err(Error::NotCovered {
+            why: format!("{} is still growing, so the old cluster may be running", found.url()),
+            remedy: Some(Remedy::StopWaiting(filled.point.index)),
+        });
     }
     for change in draft.details.access.lines() {
         telemetry::log!(WARN, change, "the recovery restores earlier accounts");
@@ -111,12 +106,12 @@ fn fill_from_archive(
 ) -> Result<Point, Error> {
     let last_entry = archive.last_entry();
     let plan = Plan::new(inputs(config, None), Some(FoundArchive::new(archive)?));
-    let plan = plan.map_err(|error| Error::NotCovered(error.to_string()))?;
+    let plan = plan.map_err(|error| Error::not_covered(error.to_string()))?;
     if plan.inputs.target == Target::Latest && plan.latest.index < last_entry {
-        return Err(Error::NotCovered(format!(
-            "objects are missing after {}; to recover up to there, use --revision {}",
-            plan.latest, plan.latest.index
-        )));
+        return Err(Error::NotCovered {
+            why: format!("objects are missing after {}", plan.latest),
+            remedy: Some(Remedy::StopAt(plan.latest.index)),
+        });
     }
     fill_successor(&plan, draft)
 }
@@ -127,11 +122,6 @@ fn fill_copy(archive: &Archive<'_>, target: Target, draft: &mut Draft) -> Result
     let source = Ancestor { cluster: draft.source, index, replaced_ms: None };
     draft.ancestors = Some(source.with_older(draft.view()?.ancestors()?));
     Ok(point)
-}
-
-/// The errors name options of the command line, which these nodes do not have.
-fn explain(error: impl ToString) -> String {
-    error.to_string().replace("--revision ", "cluster.recover = CLUSTER_ID@")
 }
 
 fn report(progress: Progress, say: &dyn Fn(String)) {
@@ -182,8 +172,9 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
         }
         Ok(reached)
     });
-    let (done, reached) =
-        restored.map_err(|why: Error| Error::config(format!("cannot restore {url}: {why}")))?;
+    let (done, reached) = restored.map_err(|why: Error| {
+        Error::config(format!("cannot restore {url}: {}", why.explain(Selector::Setting)))
+    })?;
     telemetry::log!(WARN, %url, point = %reached, keys = done.keys, "restored the archive");
     Ok(())
 }

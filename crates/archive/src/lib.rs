@@ -46,7 +46,7 @@ pub use automatic::{draft_successor, prepare_bootstrap};
 pub use change_reader::Visitor;
 pub use changes::Replayed;
 pub use destination::Destination;
-pub use error::Error;
+pub use error::{Error, Remedy, Selector};
 pub use node::{Archiver, Probe, check_settings, is_location};
 pub use replay::{Point, Target};
 pub use restore::{Archive, Reached};

@@ -11,7 +11,7 @@ use crate::bucket::Bucket;
 use crate::clocks::{SKEW_MS, Side, Taken};
 use crate::destination::Destination;
 use crate::encryption::Identities;
-use crate::error::Error;
+use crate::error::{Error, Remedy};
 use crate::forks::Forks;
 use crate::limits::Budget;
 use crate::listing::Listing;
@@ -64,7 +64,7 @@ impl<'a> Archive<'a> {
         let root = Source::new(Bucket::open(destination)?, report);
         let archives = Self::below(&root)?;
         if archives.is_empty() {
-            return Err(Error::NotCovered(format!("there are no backups at {}", root.bucket.url)));
+            return Err(Error::not_covered(format!("there are no backups at {}", root.bucket.url)));
         }
         Ok(archives)
     }
@@ -162,7 +162,7 @@ impl<'a> Archive<'a> {
 
     pub(crate) fn not_covered(&self) -> Error {
         let coverage = self.coverage();
-        Error::NotCovered(format!("the archive does not cover that point: it has {coverage}"))
+        Error::not_covered(format!("the archive does not cover that point: it has {coverage}"))
     }
 
     /// Writes the database as of `target` to `draft`. If a full backup cannot be read, the one
@@ -179,7 +179,7 @@ impl<'a> Archive<'a> {
         let newest = self.last_entry();
         let mut manifests = self.listing.manifests();
         if manifests.is_empty() {
-            return Err(Error::NotCovered(format!(
+            return Err(Error::not_covered(format!(
                 "the archive has log up to revision {newest}, but no full backup to apply it to: \
                  the first one did not finish, or the objects below {}/full/ were deleted",
                 self.url()
@@ -230,7 +230,7 @@ impl<'a> Archive<'a> {
                     return Err(error);
                 }
                 // An older backup is the usual choice for a time that close to this one.
-                Err(doubt @ Error::NotCovered(_)) => drop(failure.get_or_insert(doubt)),
+                Err(doubt @ Error::NotCovered { .. }) => drop(failure.get_or_insert(doubt)),
                 Err(error) => {
                     self.source.warn(format!("{error}; looking for an older full backup"));
                     failure.get_or_insert(error);
@@ -393,14 +393,11 @@ impl<'a> Archive<'a> {
             self.check_fork(forks, index + 1)?;
         }
         if let Some(why) = &replay.undecided {
-            let later = timely.map(|it| {
-                format!(", or --revision {} for the last log that is stamped earlier", it.last)
+            let last_stamped = timely.map(|it| it.last);
+            return Err(Error::NotCovered {
+                why: format!("that time is ambiguous, because {why}"),
+                remedy: Some(Remedy::BeforeChange { before: index, last_stamped }),
             });
-            return Err(Error::NotCovered(format!(
-                "that time is ambiguous, because {why}. Use --revision {index} for the state \
-                 before that change{}",
-                later.unwrap_or_default()
-            )));
         }
         replay.wrong_clock.iter().for_each(|text| self.source.warn(text));
         Ok(())
@@ -409,15 +406,15 @@ impl<'a> Archive<'a> {
     /// Fails if entry `index` is past a fork.
     fn check_fork(&self, forks: &Forks<'_>, index: u64) -> Result<(), Error> {
         let Some(shared) = forks.shared.filter(|shared| index > *shared) else { return Ok(()) };
-        let remedy = if self.listing.manifests().iter().any(|(full, _)| *full <= shared) {
-            format!("--revision {shared} and earlier points can still be restored")
-        } else {
-            "there is no full backup from before the fork".to_owned()
-        };
-        Err(Error::NotCovered(format!(
+        let why = format!(
             "the archive has a fork after revision {shared}: two clusters with the same ID, such \
-             as a copy of the disks and the original, wrote different histories to it; {remedy}"
-        )))
+             as a copy of the disks and the original, wrote different histories to it"
+        );
+        Err(if self.listing.manifests().iter().any(|(full, _)| *full <= shared) {
+            Error::NotCovered { why, remedy: Some(Remedy::BeforeFork(shared)) }
+        } else {
+            Error::not_covered(format!("{why}; there is no full backup from before the fork"))
+        })
     }
 }
 
@@ -438,9 +435,8 @@ fn is_before(manifest: &Manifest, taken: Taken, target: Target) -> Result<bool, 
     } else {
         "has a change stamped after that time, because a node's clock was ahead"
     };
-    Err(Error::NotCovered(format!(
-        "the full backup at {backup} {why}: use a later time, or --revision"
-    )))
+    let why = format!("the full backup at {backup} {why}");
+    Err(Error::NotCovered { why, remedy: Some(Remedy::LaterTime) })
 }
 
 /// For an older manifest, which lacks the newest stamp: a lower bound on it from the backup's

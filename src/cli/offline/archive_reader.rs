@@ -14,7 +14,7 @@ use indicatif::ProgressBar;
 use tokio::sync::mpsc;
 
 use api::moment;
-use archive::{Archive, Destination, Error, Fault, Progress, Reached, Replayed, Target};
+use archive::{Archive, Destination, Error, Fault, Progress, Reached, Replayed, Selector, Target};
 use client::{BackupsBody, Entry};
 use ctl::signals::{Signals, apart};
 use ctl::{
@@ -73,7 +73,7 @@ fn failure(error: impl Into<Error>) -> Failure {
             }
             Fault::Missing(_) | Fault::Corrupt { .. } => Failure::other(why),
         },
-        Error::Local(_) | Error::NotCovered(_) => Failure::other(why),
+        Error::Local(_) | Error::NotCovered { .. } => Failure::other(error.explain(Selector::Flag)),
     }
 }
 

@@ -241,9 +241,8 @@ impl From<Error> for Fatal {
                 Fault::Missing(_) | Fault::Corrupt { .. } => Exit::Corrupt,
                 Fault::Unavailable(_) | Fault::Denied(_) | Fault::Interrupted => Exit::Io,
             },
-            Error::NotCovered(_) => Exit::Failure,
+            Error::NotCovered { .. } => Exit::Failure,
         };
-        let remedy = error.remedy().map(|it| format!("; {it}")).unwrap_or_default();
-        Self { exit, message: format!("{error}{remedy}") }
+        Self { exit, message: error.explain(archive::Selector::Flag) }
     }
 }

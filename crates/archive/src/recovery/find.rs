@@ -114,7 +114,7 @@ pub(super) fn find<'a>(
     let cluster = cluster.or(named.map(|(_, cluster)| cluster)).or(inputs.cluster);
     let missing = || {
         let whose = cluster.map(|id| format!(" of cluster {id:032x}")).unwrap_or_default();
-        Error::NotCovered(format!("{url} has no complete backup{whose}"))
+        Error::not_covered(format!("{url} has no complete backup{whose}"))
     };
     let archive = select(archives, cluster, &config.cluster.name)?.ok_or_else(missing)?;
     let (file, option) = inputs.identity;

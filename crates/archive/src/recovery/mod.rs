@@ -14,7 +14,7 @@ mod sources;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::error::Error;
+use crate::error::{Error, Remedy};
 use crate::replay::{Point, Target};
 use crate::safeguards::LaterAccounts;
 use crate::source::{Progress, Report};
@@ -257,10 +257,10 @@ impl Plan<'_> {
         let is_at_end = self.archive.as_ref().is_some_and(|it| reached.index >= it.last_entry());
         let kept = self.choice.map_or(u64::MAX, |it| it.kept);
         if (is_at_end && survivor.view.revision().min(kept) > reached.index) || at > wall_ms() {
-            return Err(Error::NotCovered(format!(
-                "the archive ends at {reached}, before that time; let the old cluster upload its later \
-                 writes, or name a revision"
-            )));
+            return Err(Error::NotCovered {
+                why: format!("the archive ends at {reached}, before that time"),
+                remedy: Some(Remedy::AwaitUploads),
+            });
         }
         Ok(())
     }

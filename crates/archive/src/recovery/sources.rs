@@ -51,7 +51,7 @@ impl<'a> Plan<'a> {
         let latest =
             archived.into_iter().chain(combined).max_by_key(|it| it.index).ok_or_else(|| {
                 let url = archive.as_ref().map_or("", FoundArchive::url);
-                Error::NotCovered(format!("{url} has no complete backup"))
+                Error::not_covered(format!("{url} has no complete backup"))
             })?;
         let source = choice.map_or(RecoverySource::Archive, |it| it.source);
         Ok(Self { inputs, source, archive, original: None, latest, choice })
