@@ -1,5 +1,19 @@
 //! Compares the archive with a survivor. Where the archive's log continues the survivor's, it is
 //! applied to a copy of the survivor, so that earlier gaps and corruption in the archive cost nothing.
+//!
+//! The first row that applies gives the state at the target:
+//!
+//! | case | state | later entries |
+//! |---|---|---|
+//! | there is no survivor, or it is on another branch of a fork | full backup | archive |
+//! | the target includes the survivor, and no full backup is a better start | survivor | archive |
+//! | the target is from before the cluster began | predecessor's full backup | its archive |
+//! | the archive reaches the target | full backup | archive |
+//! | the target includes the survivor, and the archive has an earlier gap or no intact full backup | survivor | archive |
+//! | the target is before the survivor's end, and after a gap | full backup | archive, then the survivor's log |
+//!
+//! Corruption shows only when an object is read, and a time's revision only during the replay. The
+//! last two rows are therefore chosen by the archive's error.
 
 use std::ops::RangeInclusive;
 
@@ -41,11 +55,15 @@ impl<'a> Plan<'a> {
                 Some(Choice { source: RecoverySource::Survivor, kept: last, continued: last })
             }
         };
-        let combined = survivor.zip(choice).map(|(survivor, Choice { kept, continued, .. })| {
+        let combined = survivor.zip(choice).map(|(survivor, choice)| {
+            let Choice { kept, continued, .. } = choice;
             let segments = archive.iter().flat_map(|it| &it.inventory.segments);
             let stamps =
                 segments.filter(|it| (kept..=continued).contains(&it.last)).map(|it| it.time_ms);
-            Point { index: continued, time_ms: stamps.fold(survivor.changed_ms, u64::max) }
+            Point {
+                index: continued,
+                time_ms: stamps.fold(kept_point(survivor, choice).time_ms, u64::max),
+            }
         });
         let archived = archive.as_ref().and_then(|it| it.latest);
         let latest =
@@ -57,52 +75,53 @@ impl<'a> Plan<'a> {
         Ok(Self { inputs, source, archive, original: None, latest, choice })
     }
 
+    /// Writes the state at `target` to `draft`, as the module's table describes.
     pub(super) fn restore(&self, draft: &mut Draft, target: Target) -> Result<Point, Error> {
         let target =
             if target == Target::Latest { Target::Revision(self.latest.index) } else { target };
-        let Some((survivor, Choice { kept, continued, .. })) =
-            self.inputs.survivor.zip(self.choice)
-        else {
+        let Some((survivor, choice)) = self.inputs.survivor.zip(self.choice) else {
             return Ok(self.found()?.archive.at(target)?.restore(draft, target)?.point);
         };
-        let mut fulls = self.archive.iter().flat_map(|it| it.inventory.usable_fulls());
-        if let Target::Revision(index) = target
-            && (kept..=continued).contains(&index)
-            && !fulls.any(|it| (kept + 1..=index).contains(&it.manifest.index))
-        {
+        let kept = kept_point(survivor, choice);
+        let includes_survivor = match target {
+            Target::Latest => true,
+            Target::Revision(index) => kept.index <= index,
+            Target::Time(at) => (1..=at).contains(&kept.time_ms),
+        };
+        if includes_survivor && !self.prefers_archive(choice, target) {
             return self.continue_survivor(survivor, kept, draft, target);
         }
         let found = self.found()?;
         if let Some(predecessor) = found.archive.predecessor_at(target)? {
             return Ok(predecessor.restore(draft, target)?.point);
         }
-        let includes_survivor = match target {
-            Target::Latest => true,
-            Target::Revision(index) => kept <= index,
-            Target::Time(at) => (1..=at).contains(&survivor.changed_ms),
-        };
         match found.archive.restore(draft, target) {
-            Err(Error::Gap { reached, .. }) if reached.index < kept && includes_survivor => {
+            Err(error) if includes_survivor && fails_before(&error, kept.index) => {
                 self.continue_survivor(survivor, kept, draft, target)
             }
-            // The survivor's state is too new, but its log may still have the missing entries.
-            Err(Error::Gap { fault, reached }) if reached.index < kept => {
+            Err(Error::Gap { fault, reached }) if reached.index < kept.index => {
                 found.archive.restore(draft, Target::Revision(reached.index))?;
                 if survivor.chain(Index(reached.index)) != Some(draft.open()?.state().chain) {
                     return Err(Error::Gap { fault, reached });
                 }
-                let missing = reached.index + 1..=kept.min(found.last_entry());
-                found.replay(
-                    draft,
-                    reached,
-                    missing.map_while(|it| survivor.entry(Index(it))),
-                    target,
-                )
-            }
-            Err(Error::Fault(Fault::Missing(_) | Fault::Corrupt { .. })) if includes_survivor => {
-                self.continue_survivor(survivor, kept, draft, target)
+                let missing = reached.index + 1..=kept.index.min(found.last_entry());
+                let entries = missing.map_while(|it| survivor.entry(Index(it)));
+                found.replay(draft, reached, entries, target)
             }
             restored => Ok(restored?.point),
+        }
+    }
+
+    /// Whether to try the archive first, although `target` includes the survivor's entries.
+    fn prefers_archive(&self, Choice { kept, continued, .. }: Choice, target: Target) -> bool {
+        let mut fulls = self.archive.iter().flat_map(|it| it.inventory.usable_fulls());
+        match target {
+            Target::Latest => self.source == RecoverySource::Archive,
+            Target::Revision(index) => {
+                index > continued || fulls.any(|it| (kept + 1..=index).contains(&it.manifest.index))
+            }
+            // Only the archive has a second clock, which exposes wrong stamps.
+            Target::Time(at) => fulls.any(|it| it.manifest.time_ms <= at),
         }
     }
 
@@ -114,17 +133,27 @@ impl<'a> Plan<'a> {
     fn continue_survivor(
         &self,
         survivor: &Survey,
-        kept: u64,
+        kept: Point,
         draft: &mut Draft,
         target: Target,
     ) -> Result<Point, Error> {
-        survivor.fill(draft, Index(kept))?;
-        let copied = Point { index: kept, time_ms: survivor.changed_ms };
-        if target == Target::Revision(kept) {
-            return Ok(copied);
+        survivor.fill(draft, Index(kept.index))?;
+        if target == Target::Revision(kept.index) {
+            return Ok(kept);
         }
-        self.found()?.replay(draft, copied, std::iter::empty(), target)
+        self.found()?.replay(draft, kept, std::iter::empty(), target)
     }
+}
+
+/// The survivor's last entry that is kept. Its time is 0 if the history does not have it.
+fn kept_point(survivor: &Survey, Choice { kept, .. }: Choice) -> Point {
+    Point { index: kept, time_ms: survivor.view.newest_stamp_ms(kept).unwrap_or(0) }
+}
+
+/// Whether a restore failed because the archive has lost objects from before the entry `index`.
+fn fails_before(error: &Error, index: u64) -> bool {
+    matches!(error, Error::Gap { reached, .. } if reached.index < index)
+        || matches!(error, Error::Fault(Fault::Missing(_) | Fault::Corrupt { .. }))
 }
 
 fn needs_archive() -> Fault {
