@@ -57,7 +57,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             accounts_version: Some(0),
             wall_ms: 7,
             owner: Some(key.clone()),
-            lease_owner: Some(key.clone()),
+            effective_owner: Some(key.clone()),
             caller: Some(key.clone()),
             allowance: Some(state::Allowance { payer: 1, limit: 2 }),
             event: Some(state::ClusterEvent::new(state::EventKind::Restored, 7, "a", "b").into()),

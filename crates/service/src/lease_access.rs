@@ -47,7 +47,7 @@ fn owner(context: &RequestContext) -> Bytes {
     if context.has(&Permission::all(Verb::Operate)) { OPERATORS } else { Bytes::new() }
 }
 
-/// The value of [`Request::lease_owner`], for a request that already has its `owner`.
+/// The value of [`Request::effective_owner`], for a request that already has its `owner`.
 pub(super) fn owner_for(context: &RequestContext, request: &Request) -> Option<Bytes> {
     let is_needed = match &request.owner {
         Some(declared) if !declared.is_empty() => false,

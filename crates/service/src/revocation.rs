@@ -34,7 +34,7 @@ impl RequestContext {
             request.name_caller(name);
         }
         request.owner = self.owner();
-        request.lease_owner = lease_access::owner_for(self, request);
+        request.effective_owner = lease_access::owner_for(self, request);
         if request.command.needs_allowance() {
             request.allowance = Some(admission::allowance(self));
         }

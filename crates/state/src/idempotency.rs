@@ -144,7 +144,7 @@ impl State<'_, '_> {
         if self.request.owner.is_some() {
             return Some(scoped(None, key));
         }
-        let owner = self.request.lease_owner.as_ref()?;
+        let owner = self.request.effective_owner.as_ref()?;
         (self.txn.state().rules >= OPERATOR_RETRIES).then(|| scoped(Some(owner), key))
     }
 

@@ -206,7 +206,7 @@ fn apply_command(
     // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
     let request = request.filter(|it| {
         it.command.rules() <= rules
-            && (it.lease_owner.is_none() || rules >= rules::LEASE_OWNER)
+            && (it.effective_owner.is_none() || rules >= rules::EFFECTIVE_OWNER)
             && (it.caller.is_none() || rules >= rules::CALLER_NAMES)
             && (it.allowance.is_none() || rules >= rules::ALLOWANCES)
             && it.event.as_ref().is_none_or(|event| rules >= event.kind.rules())

@@ -59,8 +59,8 @@ pub const SPARSE_JUMPS: Rules = Rules(6);
 /// A renewal stores an expiry up to 50 ms beyond the TTL, until [`EXACT_RENEWALS`]. Within that
 /// credit, a leader of 0.3.0 acknowledges further renewals without a log entry.
 pub const RENEWAL_CREDIT: Rules = Rules(6);
-/// Requests carry [`crate::Request::lease_owner`].
-pub const LEASE_OWNER: Rules = Rules(7);
+/// Requests carry [`crate::Request::effective_owner`].
+pub const EFFECTIVE_OWNER: Rules = Rules(7);
 /// A CA rotation also replaces the members' keys. Older nodes would not accept the new ones.
 pub const MEMBER_KEY_ROTATION: Rules = Rules(7);
 /// A token's credential can be a client certificate. Older nodes would reject its handshake.

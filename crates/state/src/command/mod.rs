@@ -44,7 +44,7 @@ pub struct Request {
     pub owner: Option<Bytes>,
     /// Replaces `owner` as the owner of the caller's leases. If `owner` is `None`, the caller may
     /// still use every lease, and a retry also finds this owner's outcomes.
-    pub lease_owner: Option<Bytes>,
+    pub effective_owner: Option<Bytes>,
     /// Applies the command at most once, however often the request arrives.
     pub idempotency: Option<Idempotency>,
     /// Applies the command only while this lock is held with this token.
@@ -75,7 +75,7 @@ impl From<Command> for Request {
         Self {
             wall_ms: 0,
             owner: None,
-            lease_owner: None,
+            effective_owner: None,
             idempotency: None,
             fence: None,
             accounts_version: None,
@@ -108,8 +108,8 @@ impl Request {
             rules::CALLER_NAMES
         } else if self.allowance.is_some() {
             rules::ALLOWANCES
-        } else if self.lease_owner.is_some() {
-            rules::LEASE_OWNER
+        } else if self.effective_owner.is_some() {
+            rules::EFFECTIVE_OWNER
         } else if self.accounts_version.is_some() {
             rules::CATALOG
         } else if self.wall_ms != 0 || self.owner.is_some() {
@@ -128,8 +128,8 @@ impl Request {
         if active < rules::ALLOWANCES {
             self.allowance = None;
         }
-        if active < rules::LEASE_OWNER {
-            self.lease_owner = None;
+        if active < rules::EFFECTIVE_OWNER {
+            self.effective_owner = None;
         }
         if active < rules::CATALOG {
             self.accounts_version = None;
@@ -143,7 +143,7 @@ impl Request {
     /// The owner whose leases the caller may use. `None`: all leases.
     #[must_use]
     pub fn lease_scope(&self) -> Option<&Bytes> {
-        self.owner.as_ref().map(|owner| self.lease_owner.as_ref().unwrap_or(owner))
+        self.owner.as_ref().map(|owner| self.effective_owner.as_ref().unwrap_or(owner))
     }
 }
 

@@ -41,8 +41,8 @@ impl State<'_, '_> {
 
     /// Creates a lease. The caller has checked that the id is free, and the allowance.
     pub(crate) fn grant(&mut self, id: u64, ttl_ms: u64) -> Result<Granted, StoreError> {
-        let Request { owner, lease_owner, .. } = self.request;
-        let owner = lease_owner.as_ref().or(owner.as_ref()).cloned().unwrap_or_default();
+        let Request { owner, effective_owner, .. } = self.request;
+        let owner = effective_owner.as_ref().or(owner.as_ref()).cloned().unwrap_or_default();
         let lease = Lease { ttl_ms, expiry_ms: self.now_ms.saturating_add(ttl_ms), owner };
         self.new_lease = id;
         self.set(Tree::Meta, &lease_key(id), &lease.encode(), None)?;

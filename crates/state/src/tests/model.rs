@@ -167,7 +167,8 @@ impl Model {
         self.wall_ms = request.wall_ms;
         self.owner = request.owner.clone();
         self.caller = request.caller.as_ref().map(|it| String::from_utf8(it.to_vec()).unwrap());
-        self.lease_owner = request.lease_owner.clone().or(self.owner.clone()).unwrap_or_default();
+        self.lease_owner =
+            request.effective_owner.clone().or(self.owner.clone()).unwrap_or_default();
         self.nth = 0;
         if let Some(idempotency) = &request.idempotency {
             let known = |name: &Bytes| self.outcomes.iter().find(|known| known.name == *name);
@@ -178,7 +179,7 @@ impl Model {
             }
             let is_operator = request.owner.is_none() && self.rules >= Rules(9);
             let former =
-                scoped(request.lease_owner.as_ref().filter(|_| is_operator), &idempotency.key);
+                scoped(request.effective_owner.as_ref().filter(|_| is_operator), &idempotency.key);
             if let Some(first) = own.or_else(|| known(&former).filter(is_same)) {
                 return Applied::Replayed(Box::new(first.outcome.clone()));
             }

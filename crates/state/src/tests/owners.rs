@@ -205,7 +205,7 @@ fn an_outcome_with_long_values_is_stored_without_them() {
 #[test]
 fn a_lease_of_an_operator_has_an_owner_from_rules_7_on() {
     let grant = Command::Grant { id: 8, ttl_ms: 60 };
-    let grant = Request { lease_owner: Some("ops".into()), ..grant.into() };
+    let grant = Request { effective_owner: Some("ops".into()), ..grant.into() };
     let revoke = Command::Revoke { id: 8 };
 
     let mut machine = Machine::with_rules(RULES);
@@ -248,7 +248,7 @@ fn the_history_names_callers_from_rules_7_on() {
 fn a_request_keeps_exactly_the_fields_that_its_rules_support() {
     let full = Request {
         wall_ms: 1,
-        lease_owner: Some("ops".into()),
+        effective_owner: Some("ops".into()),
         accounts_version: Some(0),
         ..of("red", Command::Revoke { id: 8 })
     };
@@ -270,7 +270,8 @@ fn an_operator_replays_only_the_same_request_of_its_owner_from_rules_9_on() {
     {
         let mut machine = Machine::with_rules(Rules(rules));
         let first = machine.ask(Request { owner: Some("red".into()), ..write(1) });
-        let retry = machine.ask(Request { lease_owner: Some(owner.into()), ..write(fingerprint) });
+        let retry =
+            machine.ask(Request { effective_owner: Some(owner.into()), ..write(fingerprint) });
         assert_ne!(retry, Applied::OtherRequest);
         assert_eq!(retry == Applied::Replayed(Box::new(first)), is_replayed, "{rules} {owner}");
     }

@@ -315,8 +315,8 @@ impl Draw<'_> {
         owner.filter(|_| !self.one_in(4))
     }
 
-    fn lease_owner(&mut self) -> Option<Bytes> {
-        let has_one = self.model.rules >= crate::rules::LEASE_OWNER && self.one_in(4);
+    fn effective_owner(&mut self) -> Option<Bytes> {
+        let has_one = self.model.rules >= crate::rules::EFFECTIVE_OWNER && self.one_in(4);
         has_one.then(|| Bytes::from(if self.one_in(2) { "red" } else { "green" }))
     }
 
@@ -344,7 +344,7 @@ impl Draw<'_> {
             wall_ms: self.rng.below(3) << 40,
             accounts_version: None,
             owner: self.owner(),
-            lease_owner: self.lease_owner(),
+            effective_owner: self.effective_owner(),
             caller: self.caller(),
             event: None,
             // The model predicts no rejection, and the index check verifies the charges.

@@ -492,7 +492,7 @@ const FENCE: u8 = 65;
 const WALL: u8 = 66;
 const OWNER: u8 = 67;
 const ACCOUNTS: u8 = 72;
-const LEASE_OWNER: u8 = 73;
+const EFFECTIVE_OWNER: u8 = 73;
 const CALLER: u8 = 74;
 const ALLOWANCE: u8 = 75;
 const EVENT: u8 = 76;
@@ -515,7 +515,7 @@ pub(crate) fn trims_history(payload: &Bytes) -> bool {
                 | COMPACT
                 | COMPACT_BEFORE
                 | OWNER
-                | LEASE_OWNER
+                | EFFECTIVE_OWNER
                 | IDEMPOTENCY
                 | FENCE
                 | ALLOWANCE
@@ -548,8 +548,8 @@ impl Request {
             out.push(OWNER);
             owner.put(&mut out);
         }
-        if let Some(owner) = &self.lease_owner {
-            out.push(LEASE_OWNER);
+        if let Some(owner) = &self.effective_owner {
+            out.push(EFFECTIVE_OWNER);
             owner.put(&mut out);
         }
         if let Some(Idempotency { key, fingerprint }) = &self.idempotency {
@@ -595,10 +595,10 @@ impl Request {
             input.at += 1;
             owner = Some(input.bytes_of(0..=OWNER_MAX)?);
         }
-        let mut lease_owner = None;
-        if payload.get(input.at) == Some(&LEASE_OWNER) {
+        let mut effective_owner = None;
+        if payload.get(input.at) == Some(&EFFECTIVE_OWNER) {
             input.at += 1;
-            lease_owner = Some(input.bytes_of(1..=OWNER_MAX)?);
+            effective_owner = Some(input.bytes_of(1..=OWNER_MAX)?);
         }
         if payload.get(input.at) == Some(&IDEMPOTENCY) {
             input.at += 1;
@@ -635,7 +635,7 @@ impl Request {
         (input.at == payload.len()).then_some(Self {
             wall_ms,
             owner,
-            lease_owner,
+            effective_owner,
             idempotency,
             fence,
             accounts_version,
@@ -749,11 +749,11 @@ mod tests {
                 let owner = fence.is_some().then(|| Bytes::from_static(b"team"));
                 let command = command.clone();
                 let accounts_version = owner.as_ref().map(|_| 7);
-                let lease_owner = owner.as_ref().map(|_| Bytes::from_static(b"other"));
+                let effective_owner = owner.as_ref().map(|_| Bytes::from_static(b"other"));
                 let request = Request {
                     wall_ms,
                     owner,
-                    lease_owner,
+                    effective_owner,
                     idempotency,
                     fence,
                     accounts_version,
