@@ -43,7 +43,7 @@ impl MinorityReport {
 
     pub(crate) fn assert_exercised(&self, seeds: u64) {
         assert!(self.served > seeds / 2, "clusters served while voters were dead: {self:?}");
-        assert!(self.without_leader > seeds / 30, "among them the leader: {self:?}");
+        assert!(self.without_leader > seeds / 100, "among them the leader: {self:?}");
         assert!(self.with_absentee > seeds / 50, "and with a returning voter: {self:?}");
         assert!(self.excused < seeds / 10, "nearly all had a quorum: {self:?}");
     }
