@@ -297,7 +297,7 @@ fn one_node_needs_no_configuration_and_forgets_nothing() {
     assert_eq!(client.put("bytes", &binary).expect("an answer").status, 201);
     assert_eq!(client.put("empty", "").expect("an answer").status, 201);
     for n in 0..200 {
-        client.write(&format!("k{n}"), &format!("v{n}"));
+        client.write(&format!("k{n}"), format!("v{n}"));
     }
     assert_eq!(client.delete("k7").expect("an answer").json()["deleted"], 1);
     let last = client.read("k199").expect("an answer").revision().map(|revision| revision + 1);
@@ -453,17 +453,17 @@ fn a_damaged_database_is_made_anew_from_the_others() {
     let mut client = cluster.nodes[leader].client();
     let value = |round: u64, n: u64| format!("{round}.{n}.{}", "v".repeat(3000));
     for n in 0..300 {
-        client.write(&format!("k{n}"), &value(1, n));
+        client.write(&format!("k{n}"), value(1, n));
     }
     wait("the log begins after the first entry", || {
         // The log is kept for the older of two checkpoints, so that may need more writes.
-        client.write("k299", &value(1, 299));
+        client.write("k299", value(1, 299));
         (cluster.nodes[victim].number("first_log_index")? > 1).then_some(())
     });
     // Noticed at the start: everything but the meta pages is damaged.
     cluster.nodes[victim].kill();
     for n in 0..30 {
-        client.write(&format!("k{n}"), &value(2, n));
+        client.write(&format!("k{n}"), value(2, n));
     }
     let data = cluster.nodes[victim].dir.clone();
     let db = data.join("db.mmapd");
@@ -506,7 +506,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
     let mut client = cluster.nodes[leader].client();
     let value = |n: u64| format!("{n}.{}", "w".repeat(3000));
     for n in 0..300 {
-        client.write(&format!("k{n}"), &value(n));
+        client.write(&format!("k{n}"), value(n));
     }
     cluster.settle();
     let dir = cluster.nodes[victim].dir.join("log");
@@ -532,7 +532,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
         damage(5 + round);
         damage(150 + round);
         damage(299 - round);
-        client.write("meanwhile", &value(round));
+        client.write("meanwhile", value(round));
         cluster.nodes[victim].start();
         wait("the log is whole again", || {
             let status = cluster.nodes[victim].status()?;
@@ -600,7 +600,7 @@ fn damage_under_a_running_node_is_found_and_repaired() {
     let mut client = cluster.nodes[leader].client();
     let value = |n: u64| format!("{n}.{}", "x".repeat(3000));
     for n in 0..300 {
-        client.write(&format!("k{n}"), &value(n));
+        client.write(&format!("k{n}"), value(n));
     }
     cluster.settle();
     let data = cluster.nodes[victim].dir.clone();
@@ -654,7 +654,7 @@ fn a_clean_store_is_not_accused() {
     node.start();
     let mut client = node.client();
     for n in 0..50 {
-        client.write(&format!("k{n}"), &"y".repeat(5000));
+        client.write(&format!("k{n}"), "y".repeat(5000));
         if n % 10 == 0 {
             assert_eq!(scrub(&mut client), [""; 0]);
         }
@@ -741,7 +741,7 @@ fn leadership_moves_where_it_is_asked_to() {
             let status = wait("it leads", || heir.status().filter(|it| it["role"] == "leader"));
             assert_eq!(status["term"], body["term"]);
         }
-        cluster.nodes[to % 3].client().write("after", &to.to_string());
+        cluster.nodes[to % 3].client().write("after", to.to_string());
     }
     let (old, _) = cluster.leader_after(0);
     let chosen = move_to(&cluster.nodes[(old + 1) % 3], "").json()["id"].as_u64();
