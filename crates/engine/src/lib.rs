@@ -18,6 +18,7 @@ mod forwarding;
 mod membership;
 mod messages;
 mod open;
+mod other_clusters;
 mod processes;
 pub mod reachability;
 pub mod recovery_source;
@@ -40,6 +41,7 @@ pub use messages::{
     Replaced, SnapshotTransfer, Stall,
 };
 pub use open::{OpenOptions, Parts, membership_of, node_ids, open, refuse_newer};
+pub use other_clusters::OtherClusters;
 pub use processes::{MemberRecord, Process, ProcessTable, Refusal, Verdict};
 pub use renewals::{
     PlainRenewal, RENEWALS_MAX, RenewalAuthority, RenewalBatch, RenewalQueue, RenewalStep,

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use super::admission;
 use super::context::RequestContext;
-use super::enrollment::newer_members_hint;
 use super::error::ApiError;
+use super::outage::outage_hint;
 use super::peer_requests::{ClusterRequest, ask};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
-use replica::node::bootstrap::recovery_hint;
 use replica::node::{Alarm, MemberStatus, RoleName, WaitsFor};
 use state::{PREVIOUS_RULES, RULES};
 
@@ -130,11 +129,6 @@ pub enum Readiness {
     /// What probes require by default.
     CaughtUp,
     Leader,
-}
-
-/// What the operator of a node without a leader should do, unless that is `mmapd recover`.
-pub(crate) fn outage_hint(context: &RequestContext) -> Option<String> {
-    recovery_hint(&context.handle, &context.config).or_else(|| newer_members_hint(context))
 }
 
 /// Decides the readiness probes of both APIs. Returns the names of the checks, if all pass.

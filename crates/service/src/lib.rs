@@ -36,6 +36,7 @@ mod memory_waits;
 pub mod monitor;
 mod node_info;
 mod operation;
+mod outage;
 pub mod peer_requests;
 mod pending_logins;
 mod pinned_view;

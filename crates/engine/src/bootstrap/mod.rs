@@ -6,7 +6,7 @@
 //! | `automatic` | whether an empty node with automatic membership bootstraps, joins or waits |
 //! | `auto_join` | what the leader answers to such a node, or to one whose data may be outdated |
 //! | `recovery` | how the survivors of such a cluster create its successor |
-//! | `successor` | whether a recovery has replaced a node's cluster |
+//! | `successor` | what a node records once a recovery has replaced its cluster |
 //! | `old_members` | whether another member rules out `mmapd recover` |
 
 mod agree;
@@ -23,4 +23,4 @@ pub use automatic::{Observations, Step};
 pub use initial_member::{InitialMember, Source};
 pub use old_members::{Objection, OldMember, RecoveredData};
 pub use recovery::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};
-pub use successor::{OtherClusters, Successor};
+pub use successor::Successor;

@@ -167,7 +167,7 @@ impl Node {
         }
         let (leader_sender, leader) = sync::watch::channel(core.raft().leader());
         let (unavailable_sender, unavailable) = sync::watch::channel(None);
-        let recorded_clusters = engine::bootstrap::OtherClusters::load(dir, us.cluster)?;
+        let recorded_clusters = engine::OtherClusters::load(dir, us.cluster)?;
         let is_superseded = Arc::new(recorded_clusters.successor().is_some().into());
         let (status_sender, status) = sync::watch::channel(Arc::default());
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);

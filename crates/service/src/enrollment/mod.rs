@@ -22,7 +22,6 @@ pub use reachability::unreachable_reason;
 pub use records::{read_records, store_records, stored_roster, update_records};
 use replica::node::{Consistency, NodeId, wall_ms};
 use state::View;
-pub(crate) use unlisted::newer_members_hint;
 pub use unlisted::{admit_offer, note_unlisted, receive_offer};
 
 pub const TOKEN_TTL: Duration = Duration::from_hours(1);

@@ -56,25 +56,3 @@ pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(),
     *context.unlisted_peers.offer() = Some(offer);
     Ok(())
 }
-
-/// For a node without a leader that has rejected newer members: who they are, and what to do.
-pub(crate) fn newer_members_hint(context: &RequestContext) -> Option<String> {
-    let access = context.access.current();
-    let roster = access.roster()?;
-    let newer = context.unlisted_peers.newer_members();
-    let describe = |(id, it): (u64, &NewerMember)| {
-        let version = it.roster_version.map(|it| format!(" with roster version {it}"));
-        format!("node {id} at {}{}", it.url, version.unwrap_or_default())
-    };
-    let members: Vec<_> = newer.newer_than(roster).map(describe).collect();
-    (!members.is_empty()).then(|| {
-        format!(
-            "Node {} has roster version {}, and rejects members that have joined since: {}. Stop \
-             it, replace its tls/roster.json with a newer member's, and start it. Run `mmapd recover` \
-             on it only if those members are lost for good.",
-            context.handle.id(),
-            roster.version,
-            members.join(", ")
-        )
-    })
-}

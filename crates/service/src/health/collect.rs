@@ -11,6 +11,7 @@ use super::checks::{
 };
 use super::observe::{millis, observations};
 use crate::accounts::{self, AuthActivity};
+use crate::outage::outage_hint;
 use crate::peer_requests::{
     ClusterRequest, Failure, ObservationsRequest, StatusRequest, ask_within,
 };
@@ -76,7 +77,7 @@ async fn facts(context: &RequestContext) -> Facts {
         }
     }
     let stored = stored_facts(context, activity).map_err(|error| error.detail());
-    let recovery_hint = cluster::outage_hint(context);
+    let recovery_hint = outage_hint(context);
     let joint = context.handle.status().joint.clone();
     Facts { local, joint, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
 }

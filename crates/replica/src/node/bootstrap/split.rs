@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use super::recovery::{poll, running_data};
 use crate::node::handle::Handle;
 use crate::peers::BootstrapClient;
-use engine::bootstrap::OtherClusters;
+use engine::OtherClusters;
 use engine::data_dir::{DataDir, Marker};
 use settings::Config;
 

@@ -80,7 +80,7 @@ pub(super) struct Shared {
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) is_superseded: Arc<AtomicBool>,
     /// What the data directory said about a successor when the node started.
-    pub(super) recorded_clusters: engine::bootstrap::OtherClusters,
+    pub(super) recorded_clusters: engine::OtherClusters,
     pub(super) published: Published,
     pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.

@@ -1,7 +1,8 @@
 //! Nodes look for their cluster's successor at their peers' addresses. The clients ignore the result,
 //! so that the archives remain the only protection for the other checks.
 
-use engine::bootstrap::{OtherClusters, RecoveryReport};
+use engine::OtherClusters;
+use engine::bootstrap::RecoveryReport;
 
 use super::super::machine::data_dir;
 use super::{CHECK_TICKS, Splits, World};
