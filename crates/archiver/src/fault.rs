@@ -23,6 +23,14 @@ pub enum Fault {
 }
 
 impl Fault {
+    pub(crate) fn encrypted_archive() -> Self {
+        Self::Config(
+            "the archive is encrypted, but backup.encrypt_to is not set: set it, or use a new URL \
+             for backups in clear text"
+                .into(),
+        )
+    }
+
     pub fn unavailable(why: impl std::fmt::Display) -> Self {
         Self::Unavailable(why.to_string())
     }

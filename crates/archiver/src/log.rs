@@ -60,6 +60,13 @@ async fn upload<H: Host>(
     mut permit: Permit<H::Bucket>,
     was_busy: bool,
 ) -> Result<(), Fault> {
+    // A follower has its permit from the leader, which may have checked another volume.
+    if permit.term.is_none() && permit.target.recipients.is_empty() {
+        let listed = permit.bucket.list_in("parts", None).await?;
+        if Inventory::new(listed, Default::default(), &Default::default()).is_encrypted() {
+            return Err(Fault::encrypted_archive());
+        }
+    }
     // A copy that starts while this cluster uploads finds itself outdated. During a pause it does not.
     if let Some(record) = seen.record.as_ref().filter(|_| !was_busy) {
         let listed = permit.bucket.list_in("claims", None).await?;

@@ -338,11 +338,7 @@ impl<H: Host> Round<'_, H> {
             )));
         }
         if target.recipients.is_empty() && self.evidence(|it| it.inventory.is_encrypted()) {
-            return Err(Fault::Config(
-                "the archive is encrypted, but backup.encrypt_to is not set: set it, or use a new \
-                 URL for backups in clear text"
-                    .into(),
-            ));
+            return Err(Fault::encrypted_archive());
         }
         Ok(())
     }

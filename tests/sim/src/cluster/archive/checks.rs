@@ -192,12 +192,18 @@ impl Sim {
         // A full backup waits for each check, but the log does not.
         let is_log = matches!(content, Content::Segment { .. });
         let checked_us = if is_log { route.listed_us } else { route.checked_us };
+        let volume = self.archive.volumes.get(&(url.clone(), route.mount));
+        // A stopping follower has time to list the parts, but not to read the manifests.
+        let is_stopping = self.host(route.machine).is_some_and(|it| it.process.is_stopping.get());
+        let is_visible = |part: &String| {
+            !is_stopping || volume.and_then(|it| it.objects.get(part)).is_some_and(Object::exists)
+        };
         let is_encrypted = |(_, object): (_, &Object)| {
             let Content::Manifest { parts, .. } = &object.content else { return false };
             let is_known = object.is_intact() && Some(object.stored_us) < checked_us;
-            is_known && parts.iter().any(|part| part.ends_with(layout::ENCRYPTED))
+            is_known
+                && parts.iter().any(|part| part.ends_with(layout::ENCRYPTED) && is_visible(part))
         };
-        let volume = self.archive.volumes.get(&(url.clone(), route.mount));
         let is_data = !matches!(content, Content::Manifest { .. });
         let why = if !history.has(*range.end(), chain) {
             format!("uploads {name}, which is not committed")

@@ -238,6 +238,10 @@ impl SimHost {
         }
         let Some(node) = self.node() else { return };
         self.note_listing();
+        // A process that has never led has no check of its own to rely on, so it must look now.
+        if self.process.leads_since.get().0 == 0 {
+            self.process.listed_us.set(self.task.now_us());
+        }
         uploader.finish(self, &self.archiver).await;
         self.task.with(move |sim| sim.end_orderly_stop(node)).await;
     }

@@ -4,6 +4,7 @@
 use engine::Event;
 
 use super::history::{ENCRYPT_TO, URL};
+use super::host::SimHost;
 use super::{ArchivePlan, COPY, SHARED, operator};
 use crate::cluster::tasks::Task;
 use crate::cluster::{Plan, Sim};
@@ -105,6 +106,40 @@ fn encrypted_archive_that_is_mounted_late_stops_clear_text() {
             request_clear_text(&task, "first").await;
             task.sleep(STEP_US).await;
             mount_everywhere(&task, SHARED).await;
+        });
+        sim
+    });
+}
+
+/// The leader has an empty volume and writes clear text. Its followers have the encrypted archive.
+#[test]
+fn stopping_follower_uploads_no_clear_text_to_an_encrypted_archive() {
+    const SITUATION: &str = "last uploads beside an encrypted archive";
+    first_seed_with(SITUATION, |seed| {
+        let mut sim = with_stable_leader(seed, 2, |it| {
+            (it.is_directory, it.wrong_mounts, it.is_encrypted) = (true, true, true);
+        });
+        sim.spawn(None, async |task| {
+            task.sleep(STEP_US).await;
+            request_clear_text(&task, "second").await;
+            task.sleep(STEP_US).await;
+            mount_everywhere(&task, SHARED + 1).await;
+            request_clear_text(&task, "first").await;
+            task.sleep(STEP_US).await;
+            let stop_follower = |sim: &mut Sim| {
+                let has_never_led = |it: &SimHost| it.process.leads_since.get().0 == 0;
+                let node = (0..COPY).find(|it| sim.host(*it).is_some_and(has_never_led))?;
+                let follower = (sim.host(node)?.archiver.clone(), sim.observed(node)?);
+                sim.mount(node, SHARED);
+                sim.begin_orderly_stop(node);
+                Some(follower)
+            };
+            let Some((archiver, seen)) = task.with(stop_follower).await else { return };
+            task.sleep(STEP_US).await;
+            let problem = archiver.problem(&seen, task.now_us() / 1000);
+            if problem.is_some_and(|it| it.contains("the archive is encrypted")) {
+                task.with(|sim| sim.count(SITUATION)).await;
+            }
         });
         sim
     });
