@@ -199,7 +199,8 @@ async fn run(
     notify("READY=1");
     let cause = tokio::select! {
         () = signals.stop(sources, &config) => Stop::Signal,
-        () = until_replaced(&dir, &handle, &config, credentials, |why| resources.admission_obstacle.set(why)) => {
+        replaced = until_replaced(&dir, &handle, &config, credentials, |why| resources.admission_obstacle.set(why)) => {
+            replaced?;
             tracing::warn!("this node's data is that of a replaced member; restarting without it");
             dir.vacate(wall_ms())?;
             Stop::Restart

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::bootstrap::{RecoveryReport, ReportedData, Successor};
+use crate::bootstrap::{RecoveryReport, ReportedData, Successor, SuccessorMember};
 use crate::data_dir::{DataDir, Marker};
 use store::StoreError;
 
@@ -38,7 +38,7 @@ impl OtherClusters {
             self.reports.iter().find_map(|(id, other)| {
                 let position = other.ancestors.iter().position(|it| *it == self.own)?;
                 let last_entry = other.ancestor_entries.get(position).copied();
-                Some(Successor { member: id.to_string(), last_entry })
+                Some(Successor { member: SuccessorMember::Id(*id), last_entry })
             })
         });
     }

@@ -14,7 +14,7 @@ use crate::exit::Fatal;
 use ::files::shell_word;
 use credentials::pki::Roster;
 use replica::node::Handle;
-use replica::node::bootstrap::Successor;
+use replica::node::bootstrap::{Successor, SuccessorMember};
 use replica::node::offline::Files;
 use replica::peers::inquiry::succession;
 use settings::{Config, TlsFiles};
@@ -96,7 +96,7 @@ async fn search(
     let peers = roster.members.iter().filter(|(id, _)| **id != config.node.id && is_asked(**id));
     let requests = peers.map(|(_, peer)| async move {
         let last_entry = succession(&peer.url, roster, timeout).await?.last_entry;
-        Some(Successor { member: peer.url.clone(), last_entry })
+        Some(Successor { member: SuccessorMember::Url(peer.url.clone()), last_entry })
     });
     let found = join_all(requests).await.into_iter().flatten().next()?;
     // With a full disk the node stops too, and its next start asks again.

@@ -23,4 +23,4 @@ pub use automatic::{Observations, Step};
 pub use initial_member::{InitialMember, Source};
 pub use old_members::{Objection, OldMember, RecoveredData};
 pub use recovery::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};
-pub use successor::Successor;
+pub use successor::{Successor, SuccessorMember};

@@ -190,7 +190,7 @@ struct Exchange {
     has_credentials: bool,
     has_certificate: bool,
     /// The version of this node's roster, if the caller is a peer that it does not list.
-    unlisted_in: Option<u64>,
+    rejecting_roster_version: Option<u64>,
 }
 
 impl Exchange {
@@ -208,7 +208,7 @@ impl Exchange {
             is_measured: false,
             has_credentials: request.headers().contains_key(header::AUTHORIZATION),
             has_certificate: authenticate::has_token_certificate(request),
-            unlisted_in: None,
+            rejecting_roster_version: None,
         }
     }
 
@@ -219,7 +219,8 @@ impl Exchange {
         let audit = |why| self.log.refused(request, why);
         let caller = self.route.authenticate(&access, request, arrival, &audit);
         if self.route.policy.audience == Audience::Peers {
-            self.unlisted_in = peer::note_if_unlisted(&self.route.context, &access, request);
+            self.rejecting_roster_version =
+                peer::note_if_unlisted(&self.route.context, &access, request);
         }
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
@@ -299,7 +300,7 @@ impl Exchange {
             is_measured,
             has_credentials,
             has_certificate,
-            unlisted_in,
+            rejecting_roster_version,
         } = self;
         let (context, origin, status) = (&route.context, origin.as_ref(), response.status());
         let now = Instant::now();
@@ -351,7 +352,7 @@ impl Exchange {
         }
         let headers = response.headers_mut();
         headers.insert(REQUEST_ID, id);
-        if let Some(version) = unlisted_in {
+        if let Some(version) = rejecting_roster_version {
             headers.insert(ROSTER, version.into());
         }
         // Without `Cache-Control`, caches may choose their own expiry.

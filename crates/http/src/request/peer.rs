@@ -27,8 +27,9 @@ pub(super) fn note_if_unlisted(
     access: &AuthStore,
     request: &Request,
 ) -> Option<u64> {
-    if access.roster()?.id_of(certified_key(request)?).is_some() {
+    let roster = access.roster()?;
+    if roster.id_of(certified_key(request)?).is_some() {
         return None;
     }
-    enrollment::note_unlisted(context, sender(context, request.headers()))
+    enrollment::note_unlisted(context, roster, sender(context, request.headers()))
 }

@@ -209,7 +209,6 @@ impl Node {
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
                 is_superseded: Arc::clone(&is_superseded),
-                recorded_clusters,
                 published: core.published(),
                 archive_log,
                 applied,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::{ConnectFailure, Names};
-use reqwest::header::AUTHORIZATION;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
 use super::ROSTER;
@@ -157,10 +157,7 @@ impl Dialer {
             Some(identity) if identity.also_plain() => url.to_owned(),
             Some(_) => url.replacen("http://", "https://", 1),
         };
-        let mut request = self.client().request(method, url);
-        if let Some(version) = self.roster_version() {
-            request = request.header(ROSTER, version);
-        }
+        let request = self.client().request(method, url);
         match self.access.current().credentials() {
             Some(credentials) => request.header(AUTHORIZATION, credentials),
             None => request,
@@ -170,6 +167,15 @@ impl Dialer {
     /// `None` unless the cluster has its own CA.
     pub(super) fn roster_version(&self) -> Option<u64> {
         self.access.current().roster().map(|it| it.version)
+    }
+
+    /// Adds the headers that say who this node is, and which roster it has.
+    pub(super) fn introduce(&self, request: RequestBuilder, sender: &HeaderMap) -> RequestBuilder {
+        let mut headers = sender.clone();
+        if let Some(version) = self.roster_version() {
+            headers.insert(ROSTER, version.into());
+        }
+        request.headers(headers)
     }
 
     pub(super) fn post(&self, url: impl AsRef<str>) -> RequestBuilder {

@@ -181,12 +181,13 @@ pub(super) struct Lane {
 
 impl Lane {
     fn request(&self, url: &str, route: &str) -> RequestBuilder {
-        self.link.votes.post(format!("{url}/v1/raft/{route}")).headers(self.introduction.clone())
+        let dialer = &self.link.votes;
+        dialer.introduce(dialer.post(format!("{url}/v1/raft/{route}")), &self.introduction)
     }
 
     /// Returns why the peer rejected a request. Reports it if the peer belongs to another cluster,
     /// takes this process for a copy, or does not know this node's key.
-    fn rejected(&self, status: StatusCode, headers: &HeaderMap) -> String {
+    fn report_rejection(&self, status: StatusCode, headers: &HeaderMap) -> String {
         if let Some(refusal) = refusal_in(headers) {
             self.lost.refused(refusal);
         }
@@ -251,7 +252,7 @@ impl Lane {
             let rejection = tokio::select! {
                 result = connection.send(request, self.link.votes.certificates.now()) => {
                     result.map_err(|error| describe(&*error)).map(|it| {
-                        (!it.status().is_success()).then(|| self.rejected(it.status(), it.headers()))
+                        (!it.status().is_success()).then(|| self.report_rejection(it.status(), it.headers()))
                     })
                 }
                 bytes = hangs(&shared, network) => {
@@ -295,7 +296,10 @@ impl Lane {
                 match request.send().await {
                     Err(error) => self.link.failed(url, describe(&error)),
                     Ok(response) if !response.status().is_success() => {
-                        self.link.failed(url, self.rejected(response.status(), response.headers()));
+                        self.link.failed(
+                            url,
+                            self.report_rejection(response.status(), response.headers()),
+                        );
                     }
                     Ok(response) => {
                         self.link.succeeded();

@@ -16,8 +16,8 @@ pub(super) fn explain_rejection(own: u64, theirs: Option<u64>) -> String {
     let why = match theirs {
         Some(theirs) if theirs < own => format!("{}; if this lasts, {copy}", versions(theirs)),
         Some(theirs) => format!(
-            "{}; this node was removed, or its key is from before a CA rotation, so run \
-             `mmapd join` with an empty directory",
+            "{}; this node was removed, or its key is from before a CA rotation, so keep its \
+             directory, and run `mmapd join` with an empty one",
             versions(theirs)
         ),
         None => format!(

@@ -7,14 +7,12 @@ use crate::{ApiError, RequestContext, admission};
 use credentials::agent::NewerMember;
 use credentials::auth::{Permission, Verb};
 use credentials::enrollment::EnrollmentError;
-use credentials::pki::{PrivateKey, PublicKey, RosterOffer};
+use credentials::pki::{PrivateKey, PublicKey, Roster, RosterOffer};
 use replica::node::Sender;
 
 /// Records a rejected peer if it has joined after this node's roster. Returns the roster's version,
 /// unless the peer belongs to another cluster.
-pub fn note_unlisted(context: &RequestContext, sender: Sender) -> Option<u64> {
-    let access = context.access.current();
-    let roster = access.roster()?;
+pub fn note_unlisted(context: &RequestContext, roster: &Roster, sender: Sender) -> Option<u64> {
     let process = sender.process.filter(|it| context.handle.is_cluster(it.cluster))?;
     if let Some(url) = sender.url {
         let member = NewerMember { url, roster_version: sender.roster_version };
@@ -44,6 +42,7 @@ pub fn admit_offer(
 
 /// Passes a valid offer to the agent, which decides whether to adopt it.
 pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(), ApiError> {
+    // The roster may have changed while the body was read.
     let access = context.access.current();
     let roster = access.roster().ok_or(EnrollmentError::NoCa)?;
     if let Err(error) = roster.verify_offer::<PrivateKey>(context.handle.id(), &offer) {

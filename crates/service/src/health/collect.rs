@@ -77,9 +77,9 @@ async fn facts(context: &RequestContext) -> Facts {
         }
     }
     let stored = stored_facts(context, activity).map_err(|error| error.detail());
-    let recovery_hint = outage_hint(context);
+    let outage_hint = outage_hint(context);
     let joint = context.handle.status().joint.clone();
-    Facts { local, joint, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
+    Facts { local, joint, reports, failures, listed, outage_hint, stored, now_ms: wall_ms() }
 }
 
 /// Asks the members only if a check needs their response.

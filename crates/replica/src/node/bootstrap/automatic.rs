@@ -212,8 +212,8 @@ pub async fn until_replaced(
     config: &Config,
     credentials: &Credentials,
     report: impl Fn(Option<String>),
-) {
-    let mut others = handle.shared.recorded_clusters.clone();
+) -> Result<(), StoreError> {
+    let mut others = engine::OtherClusters::load(dir, handle.shared.us.cluster)?;
     report(split::obstacle(&others, dir, handle));
     let Some(Ok(client)) = config.cluster.automatic.then(|| client(credentials)) else {
         return std::future::pending().await;
@@ -244,7 +244,7 @@ pub async fn until_replaced(
             let (incarnation, data) = handle.stored_data();
             let applicant = Applicant { data: Some(data), ..applicant(config, incarnation) };
             match apply(&client, other_urls(config), &applicant).await {
-                Ok(JoinOutcome::Denied(Denial::Replaced)) => return,
+                Ok(JoinOutcome::Denied(Denial::Replaced)) => return Ok(()),
                 Ok(JoinOutcome::Denied(why)) => denial = Some(why),
                 Ok(JoinOutcome::Member(..)) => denial = None,
                 Err(_) => {}

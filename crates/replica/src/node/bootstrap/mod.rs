@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 pub use automatic::{Prepare, rejoin, until_replaced};
 pub use engine::bootstrap::{
     Applicant, Denial, InitialMember, Objection, OldMember, RecoveredData, RecoveryReport,
-    Successor,
+    Successor, SuccessorMember,
 };
 pub use engine::data_dir::{Joined, MissingData, StartupAction};
 pub use recovery::{

@@ -33,10 +33,7 @@ pub(super) async fn check(
 /// Why this node should get no clients.
 pub(super) fn obstacle(others: &OtherClusters, dir: &DataDir, handle: &Handle) -> Option<String> {
     let Some(successor) = others.successor() else { return predecessor(others, handle) };
-    let node = match successor.member.as_str() {
-        "" => "another node".into(),
-        id => format!("node {id}"),
-    };
+    let node = &successor.member;
     Some(format!(
         "{node} belongs to a cluster that has replaced this node's cluster. {}; to export its keys, \
          run `mmapctl backup --stale FILE` against it, `mmapd restore FILE --dir TEMP` and \

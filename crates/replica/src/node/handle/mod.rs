@@ -79,8 +79,6 @@ pub(super) struct Shared {
     pub(super) is_initialized: Arc<AtomicBool>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) is_superseded: Arc<AtomicBool>,
-    /// What the data directory said about a successor when the node started.
-    pub(super) recorded_clusters: engine::OtherClusters,
     pub(super) published: Published,
     pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.

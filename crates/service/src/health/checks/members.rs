@@ -86,7 +86,7 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         let hint = hint.filter(|_| !facts.is_raised(Alarm::FilesDisplaced));
         finding.observed.extend(hint.map(|it| format!(" {it}")));
     };
-    let hint = facts.recovery_hint.as_deref();
+    let hint = facts.outage_hint.as_deref();
     if responding < quorum {
         let observed = format!(
             "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}."

@@ -43,7 +43,7 @@ pub(super) struct Facts {
     pub(super) failures: BTreeMap<u64, String>,
     pub(super) listed: Vec<ListedNode>,
     /// What to do if there is no leader, unless that is `mmapd recover`.
-    pub(super) recovery_hint: Option<String>,
+    pub(super) outage_hint: Option<String>,
     /// Or why the node's database cannot be read.
     pub(super) stored: Result<StoredFacts, String>,
     pub(super) now_ms: u64,

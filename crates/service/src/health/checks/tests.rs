@@ -77,7 +77,7 @@ fn healthy() -> Facts {
         reports,
         failures: BTreeMap::new(),
         listed: Vec::new(),
-        recovery_hint: None,
+        outage_hint: None,
         stored: Ok(stored),
         now_ms: NOW,
     }
@@ -384,7 +384,7 @@ fn displaced_node_may_restart_only_after_an_unaffected_quorum_has_taken_over() {
 #[test]
 fn recovery_by_restart_is_not_advised_while_a_process_has_the_only_copy() {
     let health = after(|it| {
-        it.recovery_hint = Some("restart all nodes".into());
+        it.outage_hint = Some("restart all nodes".into());
         it.stop(1);
         it.raise(3, "files-displaced");
     });
