@@ -2,14 +2,15 @@
 
 use bytes::BytesMut;
 use raft::message::{EntryRun, Envelope, Message};
-use raft::types::{EntryKind, Index, LogId, Membership, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, Index, LogId, Membership, NodeId, Rules, Term};
 use store::log::frame;
 use store::log::frame::{Frames, Verified};
 use wire::{Address, Content, Maintenance, Packet};
 
 use super::set_blind;
 
-const US: Address = Address { cluster: 7, node: NodeId(1), incarnation: 3, rules: Rules(3) };
+const US: Address =
+    Address { cluster: ClusterId(7), node: NodeId(1), incarnation: 3, rules: Rules(3) };
 
 /// One input: whether checksums are blind, then the bytes.
 pub fn run(data: &[u8]) {

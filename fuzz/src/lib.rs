@@ -21,12 +21,12 @@ pub mod tree;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 use store::Identity;
 use store::disk::{Disk, FileKind};
 use testing::SimDisk;
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 

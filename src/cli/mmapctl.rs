@@ -278,10 +278,10 @@ impl Backup {
         let mut summary = summary(&self.file, &done);
         if let Some(other) = of_other.filter(|other| *other != done.cluster) {
             let (file, cluster) = (self.file.display(), done.cluster);
-            summary["replaced_cluster_id"] = format!("{other:032x}").into();
+            summary["replaced_cluster_id"] = other.to_string().into();
             show::aside(&format!(
-                "{file} was a backup of another cluster, {other:032x}, and is replaced by one of \
-                 cluster {cluster:032x}; name a file for each cluster to keep both"
+                "{file} was a backup of another cluster, {other}, and is replaced by one of \
+                 cluster {cluster}; name a file for each cluster to keep both"
             ));
         }
         show::either(common.output, &summary, || {
@@ -397,7 +397,7 @@ async fn fetch<W: Write>(
 fn summary(file: &Path, done: &Verified) -> serde_json::Value {
     json!({
         "file": file, "bytes": done.bytes, "revision": done.revision,
-        "cluster_id": format!("{:032x}", done.cluster), "digest": format!("{:032x}", done.digest),
+        "cluster_id": done.cluster.to_string(), "digest": format!("{:032x}", done.digest),
     })
 }
 
@@ -414,7 +414,7 @@ impl Verify {
         let done = verify(&self.file).map_err(failure)?;
         show::either(common.output, &summary(&self.file, &done), || {
             let (cluster, size) = (done.cluster, show::size(done.bytes));
-            format!("intact: revision {} of cluster {cluster:032x}, {size}", done.revision)
+            format!("intact: revision {} of cluster {cluster}, {size}", done.revision)
         })
     }
 }

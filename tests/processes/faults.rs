@@ -20,7 +20,7 @@ use replica::node::{Actions, Answer, Core, CoreOptions, Event, Now, OpenOptions,
 use state::{Applied, Command as Order, Conditions, Lifetime, RULES, Sweep, View};
 
 use crate::skip::require;
-use raft::types::{NodeId, Rules};
+use raft::types::{ClusterId, NodeId, Rules};
 use store::disk::LinuxDisk;
 use store::disk::throttle::Unthrottled;
 use store::{CheckpointJob, Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError};
@@ -87,7 +87,7 @@ fn open_parts(disk: Arc<dyn Disk>, dir: &Path, rules: Rules) -> Result<Parts, St
 fn open_options(dir: &Path) -> OpenOptions {
     let node = NodeId(1);
     OpenOptions {
-        fresh: Identity { cluster: 7, node, incarnation: 3 },
+        fresh: Identity { cluster: ClusterId(7), node, incarnation: 3 },
         members: [(node, "http://127.0.0.1:1".to_owned())].into(),
         joined: None,
         log: LogOptions { dir: dir.join("log"), segment_bytes: 12 << 10, repairable: false },
@@ -305,7 +305,7 @@ fn new_rules_begin_whole_or_not_at_all() {
         let ended = Alone::start(Arc::new(disk.clone()), dir).is_ok();
         for crashed in disk.images(24, ops) {
             let file = dir.join("db.mmapd");
-            let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+            let identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
             let options = open_options(dir);
             let db = Db::open(Arc::new(crashed.image(Survival::All)), options.db, identity);
             let promised = db.unwrap_or_else(|why| panic!("{}: {why}", file.display())).promised();

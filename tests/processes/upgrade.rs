@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use flate2::read::GzDecoder;
-use raft::types::{NodeId, Rules};
+use raft::types::{ClusterId, NodeId, Rules};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
@@ -207,7 +207,7 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
     let mut cluster = Cluster::start(3, "");
     let node = &mut cluster.nodes[0];
     let id = node.status().expect("it serves")["cluster_id"].as_str().map(str::to_owned);
-    let id = id.and_then(|id| u128::from_str_radix(&id, 16).ok()).expect("an id");
+    let id = id.and_then(|id| id.parse::<ClusterId>().ok()).expect("an id");
     let later = Address { cluster: id, node: NodeId(2), incarnation: 9, rules: Rules(99) };
     let packet =
         wire::encode_maintenance(later, NodeId(1), Maintenance::Outdated { rules: Rules(99) }, 0);

@@ -184,7 +184,7 @@ fn check_term(Recover { cluster, point }: Recover, draft: &Draft) -> Result<(), 
     let archived_term = draft.open()?.state().applied.term.0;
     if matches!(point, RecoverPoint::Latest { term } if term < archived_term) {
         return Err(Error::config(format!(
-            "the archive has a later term; set cluster.recover = {cluster:032x}:{archived_term}"
+            "the archive has a later term; set cluster.recover = {cluster}:{archived_term}"
         )));
     }
     Ok(())
@@ -209,7 +209,7 @@ fn find<'a>(config: &Config, report: Report<'a>) -> Result<Option<Origin<'a>>, E
     let is_rehearsal = !has_backup && !backup.restore_from.is_empty();
     let archives = if is_rehearsal { Some(open(&backup.restore_from)?) } else { own };
     if let Some(recover) = cluster.recovery() {
-        let id = format!("{:032x}", recover.cluster);
+        let id = recover.cluster.to_string();
         let is_done = |it: &Archives<'_>| !lineage::successors(&it.summaries, &id).is_empty();
         if is_rehearsal || !archives.as_ref().is_some_and(is_done) {
             let archive = archives.and_then(|it| it.into_cluster(&id)).ok_or_else(|| {

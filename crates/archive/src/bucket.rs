@@ -14,6 +14,7 @@ use crate::destination::{Destination, Service};
 use crate::directory::Directory;
 use archiver::inventory::Listed;
 use archiver::{Fault, layout};
+use raft::types::ClusterId;
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
 pub(crate) fn runtime() -> &'static Runtime {
@@ -168,7 +169,7 @@ impl Bucket {
 
     /// The archives directly below this prefix, and the prefix itself if it is one.
     pub(crate) fn archives(&self) -> Result<Vec<Self>, Fault> {
-        let is_id = |name: &&String| name.len() == 32 && u128::from_str_radix(name, 16).is_ok();
+        let is_id = |name: &&String| name.parse::<ClusterId>().is_ok();
         let children = self.children()?;
         let own = children.iter().any(|name| name == "full" || name == "log").then(|| self.clone());
         Ok(children.iter().filter(is_id).map(|id| self.below(id)).chain(own).collect())

@@ -10,6 +10,7 @@ use crate::replay::{Point, Replay, Target};
 use crate::restore::{Archive, Base};
 use crate::source::Progress;
 use archiver::Fault;
+use raft::types::ClusterId;
 use replica::node::offline::restore::Draft;
 use state::{ChangePosition, KeyRange};
 
@@ -17,7 +18,7 @@ use state::{ChangePosition, KeyRange};
 #[derive(Clone, Copy, Debug)]
 pub struct Replayed {
     /// The ID of the cluster that wrote the archive.
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// The state before the first visited change.
     pub from: Point,
     /// The last replayed entry.

@@ -92,7 +92,7 @@ pub struct Predecessor {
 
 impl From<Ancestor> for Predecessor {
     fn from(Ancestor { cluster, index, replaced_ms }: Ancestor) -> Self {
-        Self { cluster: format!("{cluster:032x}"), index, replaced_ms }
+        Self { cluster: cluster.to_string(), index, replaced_ms }
     }
 }
 

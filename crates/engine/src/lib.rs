@@ -12,6 +12,7 @@ mod accounts;
 mod archive_log;
 mod backlog;
 pub mod bootstrap;
+pub mod cluster_number;
 mod core;
 pub mod data_dir;
 mod forwarding;

@@ -307,7 +307,7 @@ pub fn node_ids(members: &BTreeMap<u64, String>) -> BTreeMap<NodeId, String> {
 mod tests {
     use super::*;
     use raft::message::IoToken;
-    use raft::types::Term;
+    use raft::types::{ClusterId, Term};
     use store::Shrink;
     use testing::SimDisk;
 
@@ -315,7 +315,7 @@ mod tests {
         let node = NodeId(1);
         let members = [(node, "http://a:1".to_owned()), (NodeId(2), "http://b:1".to_owned())];
         OpenOptions {
-            fresh: Identity { cluster: 7, node, incarnation: 3 },
+            fresh: Identity { cluster: ClusterId(7), node, incarnation: 3 },
             members: members.into(),
             joined: None,
             log: LogOptions { dir: "/log".into(), segment_bytes: 64 << 10, repairable: true },

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use crate::bootstrap::{RecoveryReport, ReportedData, Successor, SuccessorMember};
 use crate::data_dir::{DataDir, Marker};
+use raft::types::ClusterId;
 use store::StoreError;
 
 /// The other clusters that a node has found at the listed addresses.
 #[derive(Clone, Debug)]
 pub struct OtherClusters {
-    own: u128,
+    own: ClusterId,
     /// The last report of each node that has another cluster's data.
     reports: BTreeMap<u64, ReportedData>,
     successor: Option<Successor>,
@@ -19,11 +20,11 @@ pub struct OtherClusters {
 
 impl OtherClusters {
     /// Reads what earlier processes of the cluster `own` have recorded.
-    pub fn load(dir: &DataDir, own: u128) -> Result<Self, StoreError> {
+    pub fn load(dir: &DataDir, own: ClusterId) -> Result<Self, StoreError> {
         let successor = dir.read(Marker::Successor)?.and_then(|marker| {
             // A corrupt marker is rebuilt without content.
             let unknown = marker.is_empty().then(Successor::default);
-            Successor::decode(&String::from_utf8_lossy(&marker), &format!("{own:032x}")).or(unknown)
+            Successor::decode(&String::from_utf8_lossy(&marker), &own.to_string()).or(unknown)
         });
         Ok(Self { own, reports: BTreeMap::new(), is_saved: successor.is_some(), successor })
     }
@@ -47,7 +48,7 @@ impl OtherClusters {
     /// the node.
     pub fn save(&mut self, dir: &DataDir) -> Result<(), StoreError> {
         if let Some(successor) = self.successor.as_ref().filter(|_| !self.is_saved) {
-            let marker = successor.encode(&format!("{:032x}", self.own));
+            let marker = successor.encode(&self.own.to_string());
             dir.write(Marker::Successor, marker.as_bytes())?;
             self.is_saved = true;
         }
@@ -67,7 +68,7 @@ impl OtherClusters {
 
     /// A listed node that belongs to one of this cluster's `ancestors`.
     #[must_use]
-    pub fn predecessor(&self, ancestors: &[u128]) -> Option<u64> {
+    pub fn predecessor(&self, ancestors: &[ClusterId]) -> Option<u64> {
         self.reports.iter().find(|(_, other)| ancestors.contains(&other.cluster)).map(|(id, _)| *id)
     }
 }

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use raft::types::{NodeId, Term};
+use raft::types::{ClusterId, NodeId, Term};
 
 /// One run of a node, from its start to its exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     pub node: NodeId,
     pub incarnation: u64,
     /// Random, and never stored.
@@ -25,7 +25,7 @@ impl Process {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let cluster = u128::from_str_radix(parts.next()?, 16).ok()?;
+        let cluster = ClusterId(u128::from_str_radix(parts.next()?, 16).ok()?);
         let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
         Some(Self { cluster, node: NodeId(next()?), incarnation: next()?, number: next()? })
     }
@@ -39,7 +39,7 @@ impl Process {
 
 impl fmt::Display for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}-{:x}-{:x}-{:x}", self.cluster, self.node.0, self.incarnation, self.number)
+        write!(f, "{:x}-{:x}-{:x}-{:x}", self.cluster.0, self.node.0, self.incarnation, self.number)
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     fn process(number: u64) -> Process {
-        Process { cluster: 7 << 100, node: NodeId(30), incarnation: 9, number }
+        Process { cluster: ClusterId(7 << 100), node: NodeId(30), incarnation: 9, number }
     }
 
     fn record() -> MemberRecord {

@@ -3,6 +3,30 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::str::FromStr;
+
+/// The ID of a cluster, chosen when it is bootstrapped. Its text has 32 hexadecimal digits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId(pub u128);
+
+/// The error for a text that is not a [`ClusterId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvalidClusterId;
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = InvalidClusterId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidClusterId> {
+        let is_id = text.len() == 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
+        u128::from_str_radix(text, 16).ok().filter(|_| is_id).map(Self).ok_or(InvalidClusterId)
+    }
+}
 
 /// The id of a node. It is never 0, and a cluster never uses it for another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -270,5 +294,15 @@ mod tests {
         members.incarnations.insert(NodeId(1), 7);
         let known = [(1, 7), (1, 8), (2, 8)].map(|(id, life)| members.knows(NodeId(id), life));
         assert_eq!(known, [true, false, true]);
+    }
+
+    #[test]
+    fn a_cluster_id_has_exactly_32_digits() {
+        let text = ClusterId(0xab).to_string();
+        assert_eq!(text, "0".repeat(30) + "ab");
+        assert_eq!(text.to_uppercase().parse(), Ok(ClusterId(0xab)));
+        for invalid in ["ab".to_owned(), format!("0{text}"), text.replacen('0', "+", 1)] {
+            assert_eq!(invalid.parse::<ClusterId>(), Err(InvalidClusterId), "{invalid}");
+        }
     }
 }

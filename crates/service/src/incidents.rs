@@ -26,7 +26,7 @@ pub(crate) async fn record_restore(context: RequestContext) {
     let event = |kind, detail: String| ClusterEvent::new(kind, 0, author, &detail);
 
     let time = point_ms.map(|ms| format!(" ({})", moment::utc(ms))).unwrap_or_default();
-    let detail = format!("restored to revision {revision}{time} of cluster {source:032x}");
+    let detail = format!("restored to revision {revision}{time} of cluster {source}");
     record_once(&context, RESTORED, event(EventKind::Restored, detail), |rows| {
         rows.extend(details.recover_setting.clone().map(|it| (RECOVER_SETTING.into(), it.into())));
     })

@@ -43,7 +43,7 @@ impl NodeInfo<'_> {
             return None;
         }
         let ancestors = self.0.local_view().ok()?.ancestors().ok()?;
-        Some(ancestors.iter().map(|it| format!("{:032x}", it.cluster)).collect())
+        Some(ancestors.iter().map(|it| it.cluster.to_string()).collect())
     }
 
     #[inline]

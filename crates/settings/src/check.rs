@@ -16,6 +16,7 @@ use api::node_url;
 use api::units::{show_duration, show_size};
 use credentials::Credentials;
 use credentials::pki::is_certifiable;
+use raft::types::ClusterId;
 
 /// The most bytes that a log entry has besides its value: key, content type, conditions and frame.
 const ENTRY_OVERHEAD: u64 = 64 << 10;
@@ -405,7 +406,7 @@ fn check_members(loaded: &Loaded) -> Result<(), ConfigError> {
             describe(loaded.origin("cluster.peers"))
         )
     })?;
-    let is_id = |id: &str| id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let is_id = |id: &str| id.parse::<ClusterId>().is_ok();
     rule(loaded, cluster.id.is_empty() || is_id(&cluster.id), &["cluster.id"], || {
         format!(
             "{:?} is not a cluster id, which has 32 hexadecimal digits; `mmapctl cluster id` \

@@ -2,12 +2,14 @@
 
 use std::str::FromStr;
 
+use raft::types::ClusterId;
+
 const FORMS: &str = "use CLUSTER_ID:TERM, as /readyz prints it, or CLUSTER_ID@POINT with a \
                      revision or a time such as 2026-12-26T14:05:00Z";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recover {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     pub point: RecoverPoint,
 }
 
@@ -28,8 +30,7 @@ impl FromStr for Recover {
     fn from_str(text: &str) -> Result<Self, String> {
         let (head, point) = split(text, '@');
         let (id, term) = split(head, ':');
-        let is_id = id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit());
-        let cluster = u128::from_str_radix(id, 16).ok().filter(|_| is_id).ok_or(FORMS)?;
+        let cluster = id.parse().map_err(|_| FORMS)?;
         let term = term.map(str::parse).transpose().map_err(|_| FORMS)?;
         let point = match point {
             Some(point) => parse_point(point)?,

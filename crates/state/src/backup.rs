@@ -16,6 +16,7 @@ use super::digest::digest;
 use super::rules;
 use super::state::State;
 use super::{Command, Limits, Table, View};
+use raft::types::ClusterId;
 use store::{Db, DbState, PairStream, PinnedCheckpoint, Selection, StoreError, Tree};
 
 /// The trees in a backup. Without `Session`, a replay would apply retried requests twice.
@@ -44,7 +45,7 @@ const ANCESTORS_MAX: usize = 64;
 /// A cluster from which this one was restored, directly or through others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ancestor {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// Its last entry that was restored, or that a recovery deliberately gave up.
     pub index: u64,
     /// Set if recoveries have replaced it with this cluster, which is then more than a copy. A write
@@ -169,7 +170,8 @@ pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), Store
     if db.state().rules < rules::ARCHIVE_RECORD {
         return Ok(());
     }
-    let encode = |it: &Ancestor| [&it.cluster.to_le_bytes()[..], &it.index.to_le_bytes()].concat();
+    let encode =
+        |it: &Ancestor| [&it.cluster.0.to_le_bytes()[..], &it.index.to_le_bytes()].concat();
     let row: Vec<u8> = ancestors.iter().take(ANCESTORS_MAX).flat_map(encode).collect();
     let request = Command::Batch(Vec::new()).into();
     let revision = db.state().revision;
@@ -193,7 +195,7 @@ impl View {
             let (cluster, index) = bytes.split_first_chunk()?;
             let index = u64::from_le_bytes(*index.first_chunk()?);
             Some(Ancestor {
-                cluster: u128::from_le_bytes(*cluster),
+                cluster: ClusterId(u128::from_le_bytes(*cluster)),
                 index,
                 replaced_ms: replaced.next(),
             })

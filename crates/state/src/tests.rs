@@ -24,7 +24,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::*;
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, Index, LogId, NodeId, Rules, Term};
 use reference::{Keys, SMALL_LIMITS, found, succeeds};
 use store::disk::map::PAGE;
 use store::{Db, DbOptions, Identity, Shrink, Snapshot};
@@ -41,7 +41,7 @@ struct Machine {
     steps: u64,
 }
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
 
 fn options() -> DbOptions {
     DbOptions {

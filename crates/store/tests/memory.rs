@@ -18,10 +18,10 @@ use mmapd_store::{
     Unthrottled,
 };
 use raft::message::IoToken;
-use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, HardState, Index, LogId, NodeId, Rules, Term};
 use testing::{Rng, SimDisk, Survival};
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
 const MAP_MAX: u64 = if cfg!(miri) { 512 << 10 } else { 16 << 20 };
 
 /// Readers stop after so many rounds under Miri, where they are as slow as the writer.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 
 use super::SimDisk;
 use store::{Db, DbOptions, Disk, Identity, Shrink};
@@ -23,7 +23,7 @@ pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };
-    let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+    let identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
     Db::open(disk, options, identity).expect("a database")
 }
 

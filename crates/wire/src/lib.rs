@@ -25,7 +25,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use raft::message::{EntryRun, Envelope, Message, SnapshotMeta};
-use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Rules, Term};
 use store::checksum::{crc32c, crc32c_append};
 
 /// Bytes of a packet before the fields.
@@ -70,7 +70,7 @@ pub enum WireError {
 /// packet that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     pub node: NodeId,
     /// The incarnation of its data directory.
     pub incarnation: u64,
@@ -222,7 +222,7 @@ fn finish(
     out[4..6].copy_from_slice(&u16::from(needs.0).to_le_bytes());
     out[6] = kind;
     out[7] = if us.rules > Rules::FIRST { us.rules.0 } else { 0 };
-    out[8..24].copy_from_slice(&us.cluster.to_le_bytes());
+    out[8..24].copy_from_slice(&us.cluster.0.to_le_bytes());
     out[24..32].copy_from_slice(&from.0.to_le_bytes());
     out[32..40].copy_from_slice(&to.0.to_le_bytes());
     out[40..48].copy_from_slice(&us.incarnation.to_le_bytes());
@@ -252,7 +252,7 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
         return Err(WireError::Newer(needs));
     }
     let (kind, rules) = (head.u8()?, Rules(head.u8()?).max(Rules::FIRST));
-    let cluster = head.u128()?;
+    let cluster = ClusterId(head.u128()?);
     let (from, to) = (NodeId(head.u64()?), NodeId(head.u64()?));
     let (incarnation, term) = (head.u64()?, Term(head.u64()?));
     let (fields, frames, crc) = (head.len()?, head.len()?, head.u32()?);
@@ -262,8 +262,8 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
     // This check needs only the header, so a stream from another cluster is rejected immediately.
     if cluster != us.cluster || to != us.node {
         return Err(WireError::Misdirected {
-            wanted: format!("{to} of cluster {cluster:032x}"),
-            found: format!("{} of cluster {:032x}", us.node, us.cluster),
+            wanted: format!("{to} of cluster {cluster}"),
+            found: format!("{} of cluster {}", us.node, us.cluster),
         });
     }
     if buffer.len() < HEADER + fields + frames {
@@ -303,12 +303,12 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
 
 /// Reads the cluster and the receiver from the beginning of a packet; `None`: it is not a packet.
 #[must_use]
-pub fn addressee(head: &[u8]) -> Option<(u128, NodeId)> {
+pub fn addressee(head: &[u8]) -> Option<(ClusterId, NodeId)> {
     let (magic, rest) = head.split_first_chunk()?;
     let (cluster, rest) = rest.get(4..)?.split_first_chunk()?;
     let to = rest.get(8..)?.first_chunk()?;
     let is_packet = u32::from_le_bytes(*magic) == MAGIC;
-    is_packet.then(|| (u128::from_le_bytes(*cluster), NodeId(u64::from_le_bytes(*to))))
+    is_packet.then(|| (ClusterId(u128::from_le_bytes(*cluster)), NodeId(u64::from_le_bytes(*to))))
 }
 
 /// Reads the sender from the beginning of a packet that has an [`addressee`]. `None` for
@@ -612,7 +612,8 @@ impl<'a> Fields<'a> {
 mod tests {
     use super::*;
 
-    const US: Address = Address { cluster: 7, node: NodeId(2), incarnation: 5, rules: Rules(3) };
+    const US: Address =
+        Address { cluster: ClusterId(7), node: NodeId(2), incarnation: 5, rules: Rules(3) };
 
     fn id(term: u64, index: u64) -> LogId {
         LogId { term: Term(term), index: Index(index) }
@@ -724,7 +725,7 @@ mod tests {
     #[test]
     fn a_packet_for_another_cluster_or_node_is_misdirected() {
         let good = encode(US, &envelope(Message::TimeoutNow), 0, Rules::FIRST);
-        for us in [Address { cluster: 8, ..US }, Address { node: NodeId(3), ..US }] {
+        for us in [Address { cluster: ClusterId(8), ..US }, Address { node: NodeId(3), ..US }] {
             let decoded = decode(us, &mut BytesMut::from(&good[..]));
             assert!(matches!(decoded, Err(WireError::Misdirected { .. })));
         }

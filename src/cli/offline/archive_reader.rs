@@ -194,7 +194,7 @@ async fn read_changes(
     };
     let ((Replayed { cluster, from, to }, _), ()) = tokio::try_join!(replay, receive)?;
     Ok(ArchivedPeriod {
-        cluster: format!("{cluster:032x}").parse()?,
+        cluster: cluster.to_string().parse()?,
         from: from.index,
         from_ms: from.time_ms,
         to: to.index,

@@ -72,7 +72,7 @@ fn log_section(log: &LogReport, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "Log {}", log.dir)?;
     if let Some(slot) = log.saved() {
         let identity = slot.identity;
-        writeln!(out, "  node {} of cluster {:032x}", identity.node.0, identity.cluster)?;
+        writeln!(out, "  node {} of cluster {}", identity.node.0, identity.cluster)?;
     }
     let whole = log.slots.iter().flatten().count();
     let vote = log.hard.vote.map_or("no vote".into(), |vote| format!("vote for {}", vote.0));

@@ -122,7 +122,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
         print_warnings(&[format!("cannot create {}/member: {error}", dir.display())]);
     }
     let cluster = match done.members {
-        1 => format!("the new cluster is {:032x}, unless it gets other members", done.cluster),
+        1 => format!("the new cluster is {}, unless it gets other members", done.cluster),
         members => format!("its {members} nodes agree on the new cluster"),
     };
     let _ = writeln!(

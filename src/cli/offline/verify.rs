@@ -7,6 +7,7 @@ use std::path::Path;
 use super::node_files::{Counted, bar};
 use crate::exit::{Exit, Fatal};
 use files::Draft;
+use raft::types::ClusterId;
 use replica::node::backup::{BackupError, BackupReader};
 use replica::node::offline::restore::{self, RestoreError};
 use settings::Storage;
@@ -17,7 +18,7 @@ use store::disk::parent;
 pub(crate) struct Verified {
     pub(crate) bytes: u64,
     pub(crate) revision: u64,
-    pub(crate) cluster: u128,
+    pub(crate) cluster: ClusterId,
     /// The digest of the state that was backed up.
     pub(crate) digest: u128,
 }

@@ -52,7 +52,7 @@ impl Journal {
             return Ok(None);
         };
         let stored = stored_identity(&config.storage.db, &config.storage.log)?;
-        let Some(stored) = stored.map(|it| format!("{:032x}", it.cluster)) else { return Ok(None) };
+        let Some(stored) = stored.map(|it| it.cluster.to_string()) else { return Ok(None) };
         Ok(Some(journal).filter(|journal| match journal {
             Self::Begun { from, .. } => *from != stored,
             Self::Finished { cluster, .. } => *cluster == stored,

@@ -8,7 +8,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 use replica::node::DataDir;
 use replica::node::bootstrap::Joined;
 use store::disk::LinuxDisk;
@@ -98,7 +98,8 @@ fn settle_lives(cluster: &Cluster) {
     let mut membership = Membership::of(ids().zip(urls).collect());
     membership.incarnations = ids().map(|id| (id, id.0)).collect();
     for node in &cluster.nodes {
-        let joined = Joined { cluster: 1, incarnation: node.id, membership: membership.clone() };
+        let joined =
+            Joined { cluster: ClusterId(1), incarnation: node.id, membership: membership.clone() };
         let disk = std::sync::Arc::new(LinuxDisk::new(None));
         let dir = DataDir::unlocked(disk, &node.dir.join("db.mmapd"), &node.dir.join("log"));
         dir.join(&joined).expect("a marker");

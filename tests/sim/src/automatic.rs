@@ -27,7 +27,7 @@ use std::path::Path;
 
 use engine::bootstrap::RecoveryOrder;
 use engine::{Event, MemberChange};
-use raft::types::{Index, Membership, NodeId};
+use raft::types::{ClusterId, Index, Membership, NodeId};
 use state::auto_join::{ADMITTED, row_name};
 use state::{Command, Table, View, rules};
 use store::Disk;
@@ -70,7 +70,7 @@ enum Plan {
 
 #[derive(Clone)]
 struct Write {
-    cluster: u128,
+    cluster: ClusterId,
     waiter: u64,
     key: String,
     sent_at: u64,
@@ -87,7 +87,7 @@ struct World {
     machines: BTreeMap<u64, Machine>,
     requests: Vec<Request>,
     desired: u64,
-    cluster: Option<u128>,
+    cluster: Option<ClusterId>,
     /// The newest configuration that a node has applied, as of this index.
     ruling: (Index, Membership),
     /// The IDs that were removed, and that the operator has not tried to admit since.
@@ -99,14 +99,14 @@ struct World {
     has_faults: bool,
     /// The nodes that nothing restarts.
     dead: Vec<NodeId>,
-    archives: BTreeMap<u128, Archived>,
+    archives: BTreeMap<ClusterId, Archived>,
     /// The cluster that has had a disaster.
-    stricken: Option<u128>,
+    stricken: Option<ClusterId>,
     /// `cluster.recover` for the next start of each node, and the point in it.
     order: Option<RecoveryOrder>,
     earlier_point: Option<Archived>,
     /// The keys that each drafted successor must have.
-    expected: BTreeMap<u128, Vec<String>>,
+    expected: BTreeMap<ClusterId, Vec<String>>,
     counts: Counts,
 }
 

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use engine::{OpenOptions, open};
 use raft::config::Config;
 use raft::message::IoToken;
-use raft::types::{EntryKind, HardState, Index, LogId, Membership, NodeId, Term};
+use raft::types::{ClusterId, EntryKind, HardState, Index, LogId, Membership, NodeId, Term};
 use state::RULES;
 use store::disk::{Disk, FileKind};
 use store::log::frame;
@@ -34,7 +34,7 @@ use testing::{Rng, SimDisk, Survival};
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
 const SEGMENT: u64 = 12 << 10;
 const MAP_MAX: u64 = 1 << 20;
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -672,7 +672,8 @@ fn files_in_the_wrong_place_are_found() {
         files.insert(log_dir().join(&name), now[*from].clone());
         cases.push((format!("{} once more as {name}", from.display()), files));
     }
-    let strangers = [Identity { cluster: 8, ..IDENTITY }, Identity { node: NodeId(2), ..IDENTITY }];
+    let strangers =
+        [Identity { cluster: ClusterId(8), ..IDENTITY }, Identity { node: NodeId(2), ..IDENTITY }];
     for identity in strangers {
         let other = Folder::new(identity, true);
         for path in now.keys() {

@@ -7,7 +7,7 @@ use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{
     ClusterSettings, DataDir, DraftKind, Joined, Marker, MissingData, StartupAction, startup_action,
 };
-use raft::types::Membership;
+use raft::types::{ClusterId, Membership};
 use store::disk::FileKind;
 use store::{Disk, StoreError};
 use testing::{SimDisk, Survival};
@@ -35,7 +35,7 @@ fn all_settings() -> impl Iterator<Item = ClusterSettings> {
 }
 
 fn place(incarnation: u64) -> Joined {
-    Joined { cluster: 7, incarnation, membership: Membership::default() }
+    Joined { cluster: ClusterId(7), incarnation, membership: Membership::default() }
 }
 
 fn member(bootstrapped: bool, is_restored: bool) -> InitialMember {

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use engine::Channel;
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 use raft::types::{Index, Rules};
 use state::RULES;
 use wire::{Address, Maintenance, WireError};
@@ -38,7 +38,8 @@ fn entries_say_which_rules_they_need() {
     let mut lab = with(RULES);
     lab.put(1, "color", "blue");
     let heard = lab.overhear(4, (1, 3));
-    let old = Address { cluster: 7, node: NodeId(3), incarnation: 0, rules: RULES.prev() };
+    let old =
+        Address { cluster: ClusterId(7), node: NodeId(3), incarnation: 0, rules: RULES.prev() };
     let mut entries = 0;
     for (_, packet) in heard.iter().filter(|(way, _)| *way == Channel::Bulk) {
         let has_entries = !decode(3, packet).frames.is_empty();

@@ -13,7 +13,7 @@ use engine::{
 };
 use raft::config::Config;
 use raft::message::{Message, SnapshotMeta};
-use raft::types::{LogId, Membership, NodeId, Rules, Term};
+use raft::types::{ClusterId, LogId, Membership, NodeId, Rules, Term};
 use state::{Command, Conditions, Lifetime, RULES, Sweep, View};
 use store::{
     CheckpointJob, DbOptions, Disk, Identity, LogOptions, PinnedCheckpoint, Receiver, Scrub,
@@ -65,7 +65,7 @@ pub(crate) struct Count {
 
 pub(crate) enum Flight {
     Packet { from: u64, to: u64, way: Channel, bytes: Vec<u8> },
-    Snapshot { from: u64, cluster: u128, transfer: Box<SnapshotTransfer> },
+    Snapshot { from: u64, cluster: ClusterId, transfer: Box<SnapshotTransfer> },
     Sent { from: u64, to: u64, installed: Option<LogId> },
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct Lab {
     pub(crate) lives: BTreeMap<u64, u64>,
     pub(crate) joined: BTreeMap<u64, Membership>,
     /// The cluster of each node. Nothing arrives from another one.
-    pub(crate) clusters: BTreeMap<u64, u128>,
+    pub(crate) clusters: BTreeMap<u64, ClusterId>,
     pub(crate) net: VecDeque<Flight>,
     /// Snapshots take longer than anything else: they wait here while `holds_snapshots`.
     pub(crate) late: Vec<Flight>,
@@ -164,7 +164,7 @@ pub(crate) fn decode(to: u64, packet: &[u8]) -> Packet {
 /// A packet that `from` sends to `to`.
 pub(crate) fn packet(lab: &Lab, (from, to): (u64, u64), message: Maintenance) -> Vec<u8> {
     let incarnation = lab.lives[&from];
-    let us = Address { cluster: 7, node: NodeId(from), incarnation, rules: RULES };
+    let us = Address { cluster: ClusterId(7), node: NodeId(from), incarnation, rules: RULES };
     wire::encode_maintenance(us, NodeId(to), message, 0).to_vec()
 }
 
@@ -208,7 +208,7 @@ impl Lab {
             down: (1..=founders).map(|id| (id, SimDisk::new(id))).collect(),
             lives: (1..=9).map(|id| (id, 10 * id)).collect(),
             joined: BTreeMap::new(),
-            clusters: (1..=9).map(|id| (id, 7)).collect(),
+            clusters: (1..=9).map(|id| (id, ClusterId(7))).collect(),
             net: VecDeque::new(),
             late: Vec::new(),
             holds_snapshots: false,

@@ -17,6 +17,7 @@ use archiver::Fault;
 use archiver::inventory::Inventory;
 use archiver::lineage::{Summary, successors};
 use archiver::witness::{Growth, growth, window_ms};
+use raft::types::ClusterId;
 
 /// The archive of the cluster to recover.
 pub struct FoundArchive<'a> {
@@ -113,7 +114,7 @@ pub(super) fn find<'a>(
     let cluster = survivor.map(|it| it.identity.cluster);
     let cluster = cluster.or(named.map(|(_, cluster)| cluster)).or(inputs.cluster);
     let missing = || {
-        let whose = cluster.map(|id| format!(" of cluster {id:032x}")).unwrap_or_default();
+        let whose = cluster.map(|id| format!(" of cluster {id}")).unwrap_or_default();
         Error::not_covered(format!("{url} has no complete backup{whose}"))
     };
     let archive = select(archives, cluster, &config.cluster.name)?.ok_or_else(missing)?;
@@ -128,11 +129,11 @@ pub(super) fn find<'a>(
 /// The archive of `cluster`, or else the one that an automatic restore under this name would take.
 fn select<'a>(
     archives: Archives<'a>,
-    cluster: Option<u128>,
+    cluster: Option<ClusterId>,
     name: &str,
 ) -> Result<Option<Archive<'a>>, PlanError> {
     let Some(cluster) = cluster else { return Ok(archives.into_latest(name)?) };
-    let id = format!("{cluster:032x}");
+    let id = cluster.to_string();
     let next = successors(&archives.summaries, &id).into_iter().max_by_key(|it| it.last);
     let own = archives.summaries.iter().find(|it| it.cluster == id);
     let has_continued = next.zip(own).is_some_and(|(next, own)| !next.supersedes(own));
@@ -146,9 +147,9 @@ fn select<'a>(
 }
 
 /// Splits a URL that ends with a cluster's ID.
-fn split_cluster(url: &str) -> Option<(&str, u128)> {
+fn split_cluster(url: &str) -> Option<(&str, ClusterId)> {
     let url = url.trim().trim_end_matches('/');
     let (parent, name) = url.rsplit_once('/').unwrap_or((".", url));
-    let cluster = u128::from_str_radix(name, 16).ok().filter(|_| name.len() == 32)?;
+    let cluster = name.parse::<ClusterId>().ok()?;
     Some((parent, cluster))
 }

@@ -24,6 +24,7 @@ pub use destination::backup_settings;
 use engine::recovery_source::Choice;
 pub use engine::recovery_source::RecoverySource;
 pub use find::FoundArchive;
+use raft::types::ClusterId;
 use replica::node::offline::Survey;
 use replica::node::offline::restore::Draft;
 use replica::node::restore_note::RestoreNote;
@@ -48,7 +49,7 @@ pub struct Inputs<'a> {
     pub config: &'a Config,
     pub survivor: Option<&'a Survey>,
     /// The cluster to recover if there is no survivor. By default, the only one without a successor.
-    pub cluster: Option<u128>,
+    pub cluster: Option<ClusterId>,
     pub url: ArchiveUrl<'a>,
     /// A file with private `age` keys, or an empty path, and the flag or setting that errors name.
     pub identity: (&'a Path, &'static str),
@@ -64,9 +65,9 @@ pub enum PlanError {
     NoSource,
     #[error("cannot use the archive: {0}")]
     Archive(#[from] Error),
-    #[error("cluster {cluster:032x} already has a successor, whose archive is {url}")]
+    #[error("cluster {cluster} already has a successor, whose archive is {url}")]
     Successor {
-        cluster: u128,
+        cluster: ClusterId,
         url: String,
         /// The cluster has archived entries that its successor lacks.
         has_continued: bool,
@@ -103,7 +104,7 @@ pub struct Plan<'a> {
 pub struct Filled<T> {
     pub point: Point,
     /// The cluster that is replaced.
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// Its `backup.interval`.
     pub interval: Duration,
     pub inspected: T,
@@ -111,7 +112,7 @@ pub struct Filled<T> {
 
 /// What a successor takes from its predecessor's newest state, whichever point it begins at.
 struct Inheritance<T> {
-    cluster: u128,
+    cluster: ClusterId,
     ancestors: Vec<Ancestor>,
     backups: InheritedBackups,
     interval: Duration,
@@ -207,7 +208,7 @@ impl Plan<'_> {
         &self,
         found: &FoundArchive<'_>,
         draft: &mut Draft,
-    ) -> Result<Option<(u128, View)>, Error> {
+    ) -> Result<Option<(ClusterId, View)>, Error> {
         if self.source == RecoverySource::Archive
             && let Some(view) =
                 found.archive.restore_newest(draft, |draft, target| self.restore(draft, target))?
@@ -219,7 +220,7 @@ impl Plan<'_> {
 
     fn inheritance<T>(
         &self,
-        cluster: u128,
+        cluster: ClusterId,
         view: &View,
         inspect: &impl Fn(&View) -> T,
     ) -> Result<Inheritance<T>, Error> {
@@ -232,7 +233,7 @@ impl Plan<'_> {
         })
     }
 
-    fn ancestors(&self, cluster: u128, mut older: Vec<Ancestor>) -> Vec<Ancestor> {
+    fn ancestors(&self, cluster: ClusterId, mut older: Vec<Ancestor>) -> Vec<Ancestor> {
         if self.inputs.is_rehearsal {
             return Vec::new();
         }

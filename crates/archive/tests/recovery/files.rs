@@ -16,7 +16,7 @@ use archive::recovery::{ArchiveUrl, Inputs, PlanError, plan};
 use archive::{Point, Progress, Target};
 use engine::data_dir::Beginning;
 use raft::message::IoToken;
-use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, HardState, Index, LogId, NodeId, Rules, Term};
 use replica::node::offline::restore::Draft;
 use replica::node::offline::{Files, Survey};
 use settings::Config;
@@ -30,7 +30,7 @@ const MAP_MAX: u64 = 64 << 20;
 /// A database's contents.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct State {
-    cluster: u128,
+    cluster: ClusterId,
     applied: LogId,
     chain: u64,
     keys: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -160,7 +160,7 @@ impl Cluster {
 pub(crate) struct Site {
     pub(crate) survivor: Option<Survey>,
     pub(crate) config: Config,
-    cluster: u128,
+    cluster: ClusterId,
     dir: TempDir,
 }
 
@@ -216,7 +216,7 @@ impl Site {
         let part: Vec<_> = std::iter::from_fn(|| backup.piece().unwrap()).flatten().collect();
         let part_name = layout::name(&format!("parts/{index:020}-0"), &part, "");
         let predecessor = |it: &Cluster| Predecessor {
-            cluster: format!("{:032x}", it.id()),
+            cluster: it.id().to_string(),
             index: it.last,
             replaced_ms: Some(cluster.time_ms(cluster.base)),
         };
@@ -246,7 +246,7 @@ impl Site {
             Object::Corrupt => content[middle] ^= 1,
             Object::Truncated => content.truncate(middle),
         }
-        let path = self.path(&format!("archive/{:032x}/{name}", cluster.id()));
+        let path = self.path(&format!("archive/{}/{name}", cluster.id()));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, content).unwrap();
         let stored = UNIX_EPOCH + Duration::from_millis(cluster.time_ms(last) + 10);

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use archive::Target;
+use raft::types::ClusterId;
 
 /// The time between two entries. All clocks agree.
 pub(crate) const TICK_MS: u64 = 100;
@@ -55,8 +56,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn id(&self) -> u128 {
-        if self.base == 0 { 0xa } else { 0xb }
+    pub(crate) fn id(&self) -> ClusterId {
+        ClusterId(if self.base == 0 { 0xa } else { 0xb })
     }
 
     pub(crate) fn time_ms(&self, index: u64) -> u64 {

@@ -43,7 +43,7 @@ fn replaced_entries_do_not_count_for_a_survivors_time() {
 /// The errors of the command and of the setting, for a point in the syntax of `cluster.recover`.
 fn refusals(cluster: &Cluster, mut site: Site, target: Target, point: &str) -> [String; 2] {
     let Err(PlanError::Archive(error)) = site.recover(target) else { panic!("no archive error") };
-    site.config.cluster.recover = format!("{:032x}@{point}", cluster.id());
+    site.config.cluster.recover = format!("{}@{point}", cluster.id());
     let dir = replica::node::lock(&site.config).unwrap();
     let result = match &site.survivor {
         Some(survivor) => draft_successor(&dir, &site.config, Some(survivor), &drop),

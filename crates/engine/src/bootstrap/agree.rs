@@ -216,6 +216,7 @@ pub fn listed(members: &BTreeMap<u64, String>) -> String {
 mod tests {
     use super::*;
     use crate::bootstrap::Source;
+    use raft::types::ClusterId;
 
     fn members(count: u64) -> BTreeMap<u64, String> {
         (1..=count).map(|id| (id, format!("http://n{id}:1"))).collect()
@@ -259,7 +260,7 @@ mod tests {
         let ids = [0, 10].map(|more| {
             let mut all = (1..=3).map(|id| (id, member(id, id + more, 3))).collect();
             assert!(talk(&mut all).values().all(|decision| *decision == Decision::Bootstrapped));
-            let ids: BTreeSet<u128> = all.values().map(|it| it.cluster().0).collect();
+            let ids: BTreeSet<ClusterId> = all.values().map(|it| it.cluster().0).collect();
             assert_eq!(ids.len(), 1);
             ids
         });
@@ -397,7 +398,7 @@ mod tests {
                         foundings += u32::from(founds);
                         all.insert(id, next);
                         let held = all.values().filter(|it| it.bootstrapped);
-                        let held: Vec<u128> = held.map(|it| it.cluster().0).collect();
+                        let held: Vec<ClusterId> = held.map(|it| it.cluster().0).collect();
                         let holders = |cluster| held.iter().filter(|it| **it == cluster).count();
                         served.extend(held.iter().filter(|it| 2 * holders(**it) > all.len()));
                         let alive = served.iter().filter(|it| held.contains(it)).count();

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 use state::backup::Ancestor;
 
 /// A node that asks to be a member.
@@ -37,7 +37,7 @@ pub struct StoredData {
 /// What the leader knows about an applicant's ID and data.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderKnowledge<'a> {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     pub ancestors: &'a [Ancestor],
     /// The committed configuration.
     pub membership: &'a Membership,
@@ -82,7 +82,7 @@ impl Applicant {
         let is_member = leader.membership.members().contains(&id);
         let recorded = leader.membership.incarnations.get(&id);
         if let Some(data) = &self.data {
-            let is_of = |cluster: u128| data.cluster == format!("{cluster:032x}");
+            let is_of = |cluster: ClusterId| data.cluster == cluster.to_string();
             if !is_of(leader.cluster) {
                 let mut ancestors = leader.ancestors.iter();
                 return Err(match ancestors.find(|it| is_of(it.cluster)) {
@@ -127,8 +127,8 @@ mod tests {
         let mut membership = Membership::of([(NodeId(3), "http://c:1".to_owned())].into());
         membership.incarnations.insert(NodeId(3), 31);
         let leader = LeaderKnowledge {
-            cluster: 7,
-            ancestors: &[Ancestor { cluster: 6, index: 10, replaced_ms: None }],
+            cluster: ClusterId(7),
+            ancestors: &[Ancestor { cluster: ClusterId(6), index: 10, replaced_ms: None }],
             membership: &membership,
             commit: 20,
             chain: Some(5),
@@ -146,7 +146,7 @@ mod tests {
             (4, 40, 7, 10, 5, Ok(true)),
             (4, 40, 7, 10, 6, Err(Denial::HasLostEntries)),
         ] {
-            let cluster = format!("{cluster:032x}");
+            let cluster = cluster.to_string();
             let data = Some(StoredData { cluster, commit, chain: Some(chain) });
             let applicant = Applicant { id, url: String::new(), incarnation, promote: true, data };
             assert_eq!(applicant.judge(&leader), expected, "{applicant:?}");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 
 /// The bootstrap state of one initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl InitialMember {
     /// # Panics
     /// If bootstrap is not complete.
     #[must_use]
-    pub fn cluster(&self) -> (u128, Membership) {
+    pub fn cluster(&self) -> (ClusterId, Membership) {
         assert!(self.bootstrapped, "the id of a cluster names all of its founders");
         let mut hash = xxhash_rust::xxh3::Xxh3::new();
         let mut add = |bytes: &[u8]| {
@@ -84,6 +84,6 @@ impl InitialMember {
         let others = self.incarnations.iter().filter(|(id, _)| **id != self.id);
         membership.incarnations =
             others.map(|(id, incarnation)| (NodeId(*id), *incarnation)).collect();
-        (hash.digest128(), membership)
+        (ClusterId(hash.digest128()), membership)
     }
 }

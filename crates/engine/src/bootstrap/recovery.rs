@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use raft::types::{LogId, Membership, NodeId};
+use raft::types::{ClusterId, LogId, Membership, NodeId};
 
 /// The meaning of a value of `cluster.recover`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryOrder {
     pub value: String,
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// A commit in a later term voids the order. `None` for a recovery to an earlier point, which
     /// also replaces a cluster that works.
     pub last_term: Option<u64>,
@@ -41,9 +41,11 @@ pub struct RecoveryReport {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReportedData {
-    pub cluster: u128,
+    #[serde(with = "crate::cluster_number")]
+    pub cluster: ClusterId,
     /// The clusters from which it was restored.
-    pub ancestors: Vec<u128>,
+    #[serde(with = "crate::cluster_number::list")]
+    pub ancestors: Vec<ClusterId>,
     /// The last restored entry of each ancestor. Release 0.5.0 does not report them.
     #[serde(default)]
     pub ancestor_entries: Vec<u64>,
@@ -85,7 +87,7 @@ pub enum RecoveryStep {
 
 impl ReportedData {
     #[must_use]
-    pub fn new(cluster: u128, last: LogId, committed: LogId, members: &Membership) -> Self {
+    pub fn new(cluster: ClusterId, last: LogId, committed: LogId, members: &Membership) -> Self {
         let voter = |id: &NodeId| (id.0, members.incarnations.get(id).copied());
         let halves = [&members.voters, &members.outgoing].into_iter().filter(|it| !it.is_empty());
         Self {

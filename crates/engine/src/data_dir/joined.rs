@@ -2,14 +2,14 @@
 //! It is kept beside the database and written before any other file. So after a crash, a node has
 //! either not joined or knows its cluster. It never bootstraps a new cluster by mistake.
 
-use raft::types::Membership;
+use raft::types::{ClusterId, Membership};
 
 use crate::bootstrap::InitialMember;
 
 /// The cluster that this node joined, and its identity there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// The incarnation that this node sent when it joined.
     pub incarnation: u64,
     /// The members at that time; this node is a learner.
@@ -24,7 +24,7 @@ impl Joined {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = self.cluster.to_le_bytes().to_vec();
+        let mut bytes = self.cluster.0.to_le_bytes().to_vec();
         bytes.extend(self.incarnation.to_le_bytes());
         bytes.extend(wire::encode_membership(&self.membership));
         bytes
@@ -34,7 +34,7 @@ impl Joined {
         let (cluster, rest) = bytes.split_first_chunk()?;
         let (incarnation, rest) = rest.split_first_chunk()?;
         Some(Self {
-            cluster: u128::from_le_bytes(*cluster),
+            cluster: ClusterId(u128::from_le_bytes(*cluster)),
             incarnation: u64::from_le_bytes(*incarnation),
             membership: wire::decode_membership(rest).ok()?,
         })
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn a_place_in_a_cluster_survives_its_encoding() {
         let joined = Joined {
-            cluster: 7 << 90,
+            cluster: ClusterId(7 << 90),
             incarnation: 9,
             membership: Membership { learners: vec![NodeId(4)], ..Membership::default() },
         };

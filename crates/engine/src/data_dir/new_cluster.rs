@@ -103,7 +103,7 @@ impl DataDir {
             identity,
             base: LogId { term, index },
             // All nodes of the cluster compute the same value, and no other cluster does.
-            chain: xxhash_rust::xxh3::xxh3_64(&cluster.to_le_bytes()),
+            chain: xxhash_rust::xxh3::xxh3_64(&cluster.0.to_le_bytes()),
             membership: wire::encode_membership(&membership),
         };
         beginning.rebase(&self.disk, db.clone())?;

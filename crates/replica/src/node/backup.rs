@@ -27,7 +27,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
 use etcd::bolt;
-use raft::types::{Index, LogId, Term};
+use raft::types::{ClusterId, Index, LogId, Term};
 use state::View;
 use state::backup::WITHOUT_HISTORY;
 use store::db::snapshot::CHUNK_MAX;
@@ -48,7 +48,7 @@ const DESCRIPTION_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
     /// The cluster that was backed up.
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// The last entry in the backup.
     pub applied: LogId,
     pub revision: u64,
@@ -61,7 +61,7 @@ pub struct Description {
 }
 
 impl Description {
-    pub(super) fn of(cluster: u128, state: &DbState) -> Self {
+    pub(super) fn of(cluster: ClusterId, state: &DbState) -> Self {
         Self {
             cluster,
             applied: state.applied,
@@ -79,7 +79,7 @@ impl Description {
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(FIXED + self.membership.len());
-        out.put_u128_le(self.cluster);
+        out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.applied.term.0);
         out.put_u64_le(self.applied.index.0);
         out.put_u64_le(self.revision);
@@ -94,7 +94,7 @@ impl Description {
         let (fixed, membership) = bytes.split_at_checked(FIXED)?;
         let mut fixed = Fields(fixed);
         Some(Self {
-            cluster: u128::from_le_bytes(fixed.take()?),
+            cluster: ClusterId(u128::from_le_bytes(fixed.take()?)),
             applied: LogId {
                 term: Term(u64::from_le_bytes(fixed.take()?)),
                 index: Index(u64::from_le_bytes(fixed.take()?)),
@@ -143,7 +143,7 @@ enum Section {
 
 impl Backup {
     /// `view` is at least as new as the checkpoint.
-    pub(super) fn new(cluster: u128, pinned: PinnedCheckpoint, view: &View) -> Self {
+    pub(super) fn new(cluster: ClusterId, pinned: PinnedCheckpoint, view: &View) -> Self {
         let description = Description::of(cluster, pinned.state());
         let content = state::backup::stream(&pinned)
             .map_or_else(|| Content::Pages(pinned.begin_check()), Content::Pairs);
@@ -421,7 +421,7 @@ mod tests {
 
     fn description() -> Description {
         Description {
-            cluster: 7 << 70,
+            cluster: ClusterId(7 << 70),
             applied: LogId { term: Term(3), index: Index(90) },
             revision: 88,
             digest: 5 << 80,

@@ -68,6 +68,7 @@ use handle::snapshot_receiver::SnapshotReceiver;
 use options::{
     core_options, db_options, grow_step_within, listed_members, lock_observed, open_options,
 };
+use raft::types::ClusterId;
 use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
 use runtime::settings_mirror::SettingsMirror;
@@ -354,9 +355,9 @@ fn log_hold(is_held: bool) {
 }
 
 /// Checks that the files belong to the cluster that the settings name.
-pub fn check_cluster_id(cluster: u128, config: &Config) -> Result<(), StoreError> {
+pub fn check_cluster_id(cluster: ClusterId, config: &Config) -> Result<(), StoreError> {
     let wanted = &config.cluster.id;
-    let found = format!("{cluster:032x}");
+    let found = cluster.to_string();
     if wanted.is_empty() || *wanted == found {
         return Ok(());
     }
@@ -396,7 +397,7 @@ fn log_recovery(parts: &Parts, recovered: &Recovered, metrics: &Metrics) {
     telemetry::log!(
         INFO,
         node = %parts.us.node,
-        cluster = format!("{:032x}", parts.us.cluster),
+        cluster = parts.us.cluster.to_string(),
         last = %recovered.last,
         applied = %parts.db.state().applied,
         "log and database are open"

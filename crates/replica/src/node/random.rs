@@ -1,8 +1,10 @@
 //! The node's only source of randomness, for the ids of clusters, data directories and leases.
 
+use raft::types::ClusterId;
+
 /// A random id for a cluster that one node bootstraps alone.
-pub(super) fn draw_cluster() -> u128 {
-    u128::from(random_u64()) << 64 | u128::from(random_u64())
+pub(super) fn draw_cluster() -> ClusterId {
+    ClusterId(u128::from(random_u64()) << 64 | u128::from(random_u64()))
 }
 
 /// Sixty-four unpredictable bits. They come from the keys of the standard library's hasher.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use credentials::auth::RestoredAccess;
+use raft::types::ClusterId;
 use store::disk::beside;
 use store::disk::marker::{read_marker, write_marker};
 use store::{Disk, StoreError};
@@ -19,7 +20,8 @@ pub struct RestoreNote {
     /// The command or setting that caused the restore.
     pub author: String,
     /// The cluster that was backed up.
-    pub source: u128,
+    #[serde(with = "engine::cluster_number")]
+    pub source: ClusterId,
     /// The source's last restored entry.
     pub revision: u64,
     /// The time of the restored state, in Unix milliseconds. A backup file has none.

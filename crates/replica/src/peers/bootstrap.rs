@@ -11,7 +11,7 @@ use super::dialer::describe;
 use super::join::{Cluster, Refusal};
 use credentials::Credentials;
 use engine::bootstrap::{Applicant, Denial, RecoveryReport};
-use raft::types::Membership;
+use raft::types::{ClusterId, Membership};
 
 const BOOTSTRAP_ROUTE: &str = "/v1/raft/founder";
 /// Request timeout. The caller retries.
@@ -39,7 +39,7 @@ pub enum Asked<T> {
 #[derive(Clone, Debug)]
 pub enum JoinOutcome {
     /// Contains the cluster's id and members.
-    Member(u128, Membership),
+    Member(ClusterId, Membership),
     Denied(Denial),
 }
 

@@ -16,7 +16,7 @@ use super::window::Slot;
 use super::{Peer, Peers};
 use crate::tasks;
 use engine::{Attempt, WriteError, decode_reply};
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 use telemetry::logs::Trace;
 use wire::Address;
 
@@ -129,7 +129,7 @@ impl ForwardPermit {
 /// Puts the header before `content`.
 pub(super) fn addressed(us: Address, to: NodeId, timeout: Duration, content: &[u8]) -> Bytes {
     let mut body = BytesMut::with_capacity(HEADER + content.len());
-    body.put_u128_le(us.cluster);
+    body.put_u128_le(us.cluster.0);
     body.put_u64_le(to.0);
     body.put_u64_le(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     body.extend_from_slice(content);
@@ -169,7 +169,8 @@ pub fn decode_forwarded(us: Address, mut body: Bytes) -> Option<(Bytes, Duration
     if body.len() < HEADER {
         return None;
     }
-    let (cluster, to, timeout) = (body.get_u128_le(), body.get_u64_le(), body.get_u64_le());
+    let (cluster, to, timeout) =
+        (ClusterId(body.get_u128_le()), body.get_u64_le(), body.get_u64_le());
     (cluster == us.cluster && to == us.node.0).then(|| (body, Duration::from_millis(timeout)))
 }
 

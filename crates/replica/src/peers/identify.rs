@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::{Dialer, Peers};
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 
 /// How long the node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ impl Peers {
 pub(super) async fn check(
     client: &Dialer,
     url: &str,
-    cluster: u128,
+    cluster: ClusterId,
     id: NodeId,
 ) -> Result<(), String> {
     let request = client.request(Method::GET, format!("{url}/v1/status")).timeout(TIMEOUT);
@@ -51,7 +51,7 @@ pub(super) async fn check(
         return Err(format!("{url} answers {}", response.status()));
     }
     match serde_json::from_slice::<Status>(&body) {
-        Ok(found) if found.cluster_id != format!("{cluster:032x}") => {
+        Ok(found) if found.cluster_id != cluster.to_string() => {
             Err(format!("a node of another cluster responds at {url}"))
         }
         Ok(found) if found.id != id.0 => Err(format!("node {} responds at {url}", found.id)),

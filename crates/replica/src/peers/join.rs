@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Dialer;
 use credentials::Credentials;
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 
 /// How long a member may take to answer. It has to commit the change first.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -62,7 +62,7 @@ pub async fn join(
     urls: &[String],
     request: &JoinRequest,
     credentials: &Credentials,
-) -> Result<(u128, Membership), JoinError> {
+) -> Result<(ClusterId, Membership), JoinError> {
     let client = Dialer::new(credentials).map_err(|error| JoinError(error.to_string()))?;
     loop {
         for url in urls {
@@ -82,7 +82,7 @@ async fn ask(
     client: &Dialer,
     url: &str,
     request: &JoinRequest,
-) -> Result<Result<(u128, Membership), String>, JoinError> {
+) -> Result<Result<(ClusterId, Membership), String>, JoinError> {
     if request.keeps_role {
         let is_added = |it: &Member| it.id == request.id && !it.voter && it.incarnation.is_none();
         match fetch_cluster(client, url).await {
@@ -154,8 +154,8 @@ async fn fetch_cluster(client: &Dialer, url: &str) -> Result<Cluster, String> {
 }
 
 impl Cluster {
-    pub(super) fn into_membership(self, us: u64) -> Option<(u128, Membership)> {
-        let cluster = u128::from_str_radix(&self.cluster_id, 16).ok()?;
+    pub(super) fn into_membership(self, us: u64) -> Option<(ClusterId, Membership)> {
+        let cluster = self.cluster_id.parse::<ClusterId>().ok()?;
         let mut membership = Membership::default();
         let mut addresses = BTreeMap::new();
         for Member { id, url, voter, .. } in self.members {

@@ -25,7 +25,7 @@ use super::roster::{explain_rejection, roster_version_in};
 use super::window::Window;
 use super::{Channel, Lost, PacketParts};
 use crate::repoll::SharedTask;
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 
 /// Pauses between attempts to connect. The first ones are short, so that a restarted peer is
 /// connected again soon.
@@ -173,7 +173,7 @@ pub(super) struct Lane {
     pub(super) peer: NodeId,
     /// The peer's URL, followed by fallbacks.
     pub(super) urls: Vec<String>,
-    pub(super) cluster: u128,
+    pub(super) cluster: ClusterId,
     pub(super) link: Arc<Link>,
     pub(super) introduction: HeaderMap,
     pub(super) lost: Arc<dyn Lost>,
@@ -192,7 +192,7 @@ impl Lane {
             self.lost.refused(refusal);
         }
         let cluster = headers.get(super::CLUSTER).and_then(|id| id.to_str().ok());
-        let cluster = cluster.and_then(|id| u128::from_str_radix(id, 16).ok());
+        let cluster = cluster.and_then(|id| id.parse::<ClusterId>().ok());
         if let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) {
             self.lost.other_cluster(cluster);
         }

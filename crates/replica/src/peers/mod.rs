@@ -56,7 +56,7 @@ use credentials::Credentials;
 use dialer::Dialer;
 use engine::{Process, Refusal};
 use raft::message::SnapshotMeta;
-use raft::types::{NodeId, Term};
+use raft::types::{ClusterId, NodeId, Term};
 use settings::Config;
 use store::PinnedCheckpoint;
 use telemetry::logs::Trace;
@@ -81,7 +81,7 @@ pub trait Lost: Send + Sync + 'static {
     /// Packets to `peer` were dropped.
     fn lost(&self, peer: NodeId);
     /// The address of a member leads to a node of `cluster`, which is another one.
-    fn other_cluster(&self, cluster: u128);
+    fn other_cluster(&self, cluster: ClusterId);
     /// A member reports that this node, or this incarnation of it, is not in its cluster.
     fn disowned(&self);
     /// A member refuses this process, because another one responds as this node.

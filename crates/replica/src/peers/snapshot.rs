@@ -356,7 +356,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use raft::types::Membership;
+    use raft::types::{ClusterId, Membership};
     use store::{Db, Tree, Unthrottled};
     use testing::SimDisk;
     use testing::empty_db;
@@ -379,7 +379,8 @@ mod tests {
 
     /// The stream that sends the chunks from `first` on, with the header.
     fn stream(pinned: &PinnedCheckpoint, term: u64, first: u64) -> Vec<u8> {
-        let us = Address { cluster: 7, node: NodeId(1), incarnation: 1, rules: Rules::FIRST };
+        let us =
+            Address { cluster: ClusterId(7), node: NodeId(1), incarnation: 1, rules: Rules::FIRST };
         let membership = Membership::of(BTreeMap::from([(NodeId(1), "http://1".into())]));
         let meta = SnapshotMeta { last: pinned.state().applied, membership };
         let mut bytes = head(us, NodeId(2), (Term(term), Rules::FIRST), &meta).to_vec();
@@ -392,7 +393,7 @@ mod tests {
     }
 
     fn them() -> Address {
-        Address { cluster: 7, node: NodeId(2), incarnation: 5, rules: Rules::FIRST }
+        Address { cluster: ClusterId(7), node: NodeId(2), incarnation: 5, rules: Rules::FIRST }
     }
 
     fn incoming() -> Incoming {

@@ -13,7 +13,7 @@ use replica::node::Sender;
 /// Records a rejected peer if it has joined after this node's roster. Returns the roster's version,
 /// unless the peer belongs to another cluster.
 pub fn note_unlisted(context: &RequestContext, roster: &Roster, sender: Sender) -> Option<u64> {
-    let process = sender.process.filter(|it| context.handle.is_cluster(it.cluster))?;
+    let process = sender.process.filter(|it| it.cluster == context.handle.cluster())?;
     if let Some(url) = sender.url {
         let member = NewerMember { url, roster_version: sender.roster_version };
         context.unlisted_peers.newer_members().record(roster, process.node.0, member);

@@ -17,7 +17,7 @@ use crate::checksum::{crc32c, crc32c_append};
 use crate::disk::map::PAGE;
 use crate::error::StoreError;
 use crate::identity::Identity;
-use raft::types::{Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, NodeId, Rules, Term};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"mmapd-db");
 /// Supported format versions. The version covers the meta page, all pages reachable from it, and
@@ -142,7 +142,7 @@ impl Meta {
         }
         put(bytes, 16, &u32::try_from(PAGE).ok()?.to_le_bytes())?;
         put(bytes, 24, &self.seq.to_le_bytes())?;
-        put(bytes, 32, &self.identity.cluster.to_le_bytes())?;
+        put(bytes, 32, &self.identity.cluster.0.to_le_bytes())?;
         put(bytes, 48, &self.identity.node.0.to_le_bytes())?;
         put(bytes, 56, &self.identity.incarnation.to_le_bytes())?;
         put(bytes, 64, &self.pages.to_le_bytes())?;
@@ -261,7 +261,7 @@ impl Meta {
         Some(Self {
             seq: u64_at(bytes, 24)?,
             identity: Identity {
-                cluster: u128_at(32)?,
+                cluster: ClusterId(u128_at(32)?),
                 node: NodeId(u64_at(bytes, 48)?),
                 incarnation: u64_at(bytes, 56)?,
             },
@@ -310,7 +310,7 @@ mod tests {
             grow_step: 1 << 20,
             shrink: Shrink::default(),
         };
-        let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+        let identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
         Db::open(Arc::new(LinuxDisk::new(None)), options, identity)
     }
 

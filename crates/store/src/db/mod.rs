@@ -472,7 +472,7 @@ fn open_file(
     };
     let (wanted, found) = (identity, newest.identity);
     if (wanted.cluster, wanted.node) != (found.cluster, found.node) {
-        let of = |who: Identity| format!("node {} of cluster {:032x}", who.node.0, who.cluster);
+        let of = |who: Identity| format!("node {} of cluster {}", who.node.0, who.cluster);
         let file = region.name().to_owned();
         return Err(StoreError::Foreign {
             file,

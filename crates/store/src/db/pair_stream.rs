@@ -27,7 +27,7 @@ use crate::disk::map::PAGE;
 use crate::disk::throttle::Unthrottled;
 use crate::error::StoreError;
 use crate::identity::Identity;
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 
 const CHUNK_BYTES: usize = 256 << 10;
 const _: () = assert!(CHUNK_BYTES <= snapshot::CHUNK_MAX);
@@ -156,7 +156,7 @@ impl PairHeader {
 
     /// The cluster that the checkpoint belongs to.
     #[must_use]
-    pub fn cluster(&self) -> u128 {
+    pub fn cluster(&self) -> ClusterId {
         self.0.identity.cluster
     }
 }

@@ -218,7 +218,7 @@ mod tests {
     use crate::disk::throttle::Unthrottled;
     use crate::inspect::Findings;
     use crate::testing::{Rng, SimDisk, patterned, threshold_lens};
-    use raft::types::{Index, LogId, NodeId, Rules, Term};
+    use raft::types::{ClusterId, Index, LogId, NodeId, Rules, Term};
 
     fn options(path: &str) -> DbOptions {
         DbOptions {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     fn identity(node: u64) -> Identity {
-        Identity { cluster: 7, node: NodeId(node), incarnation: 3 }
+        Identity { cluster: ClusterId(7), node: NodeId(node), incarnation: 3 }
     }
 
     fn digest(tree: Tree, key: &[u8], value: &[u8]) -> u128 {

@@ -37,7 +37,7 @@ use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled};
 use crate::disk::{Disk, FileKind, parent};
 use crate::error::StoreError;
 use crate::identity::Identity;
-use raft::types::Rules;
+use raft::types::{ClusterId, Rules};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"mmcs");
 const HEAD: usize = 36;
@@ -202,7 +202,7 @@ pub struct Receiver {
     out: ThrottledWriter<Arc<dyn Throttle>>,
     identity: Identity,
     /// The cluster whose chunks are accepted.
-    cluster: u128,
+    cluster: ClusterId,
     meta: Option<Meta>,
     next: u64,
     chunks: u64,
@@ -234,7 +234,7 @@ impl Receiver {
     /// Accepts chunks of another cluster. The file still gets the identity that was given to
     /// [`Receiver::create`].
     #[must_use]
-    pub fn from_cluster(self, cluster: u128) -> Self {
+    pub fn from_cluster(self, cluster: ClusterId) -> Self {
         Self { cluster, ..self }
     }
 
@@ -291,7 +291,7 @@ impl Receiver {
             None => self.wrong("it holds no meta page"),
         })?;
         if meta.identity.cluster != self.cluster {
-            let of = |cluster: u128| format!("cluster {cluster:032x}");
+            let of = |cluster: ClusterId| format!("cluster {cluster}");
             return Err(StoreError::Foreign {
                 file: self.path.display().to_string(),
                 found: of(meta.identity.cluster),

@@ -224,7 +224,7 @@ mod tests {
     use crate::db::page::{self, KeyCount, Kind, View};
     use crate::testing::SimDisk;
     use crate::{Db, DbOptions};
-    use raft::types::{Index, LogId, NodeId, Rules, Term};
+    use raft::types::{ClusterId, Index, LogId, NodeId, Rules, Term};
 
     const FILE: &str = "/data/db";
 
@@ -236,7 +236,7 @@ mod tests {
             grow_step: 64 << 10,
             shrink: crate::Shrink::default(),
         };
-        let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+        let identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
         Db::open(disk.clone(), options, identity).unwrap()
     }
 

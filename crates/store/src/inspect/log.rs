@@ -499,7 +499,7 @@ mod tests {
     use crate::testing::SimDisk;
     use crate::{Identity, Log, LogOptions};
     use raft::message::IoToken;
-    use raft::types::{EntryKind, NodeId, Term};
+    use raft::types::{ClusterId, EntryKind, NodeId, Term};
 
     const DIR: &str = "/log";
     const NODE: NodeId = NodeId(1);
@@ -509,7 +509,7 @@ mod tests {
     }
 
     fn identity() -> Identity {
-        Identity { cluster: 7, node: NODE, incarnation: 3 }
+        Identity { cluster: ClusterId(7), node: NODE, incarnation: 3 }
     }
 
     fn write(log: &mut Log, first: u64, count: u64, term: u64) {

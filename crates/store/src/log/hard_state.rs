@@ -49,7 +49,7 @@ use crate::checksum::crc32c;
 use crate::disk::{Disk, FileKind, Region, grow_with_zeros, parent};
 use crate::error::StoreError;
 use crate::identity::Identity;
-use raft::types::{HardState, Index, LogId, NodeId, Term};
+use raft::types::{ClusterId, HardState, Index, LogId, NodeId, Term};
 
 /// Bytes of a slot.
 pub(crate) const SLOT: u64 = 4096;
@@ -252,7 +252,7 @@ fn encode(sequence: u64, saved: &SavedState, bytes: &mut [u8]) {
     bytes[0..8].copy_from_slice(&MAGIC);
     bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
     bytes[16..24].copy_from_slice(&sequence.to_le_bytes());
-    bytes[24..40].copy_from_slice(&cluster.to_le_bytes());
+    bytes[24..40].copy_from_slice(&cluster.0.to_le_bytes());
     let numbers = [
         node.0,
         incarnation,
@@ -354,7 +354,7 @@ fn decode(bytes: &[u8; COVERED]) -> Option<(u64, SavedState)> {
     let lost = lost.unwrap_or(LogId::end_of(Term(word(136)?)));
     let saved = SavedState {
         identity: Identity {
-            cluster: u128::from_le_bytes(*cluster),
+            cluster: ClusterId(u128::from_le_bytes(*cluster)),
             node: NodeId(word(40)?),
             incarnation: word(48)?,
         },
@@ -379,7 +379,7 @@ mod tests {
     use crate::testing::SimDisk;
 
     fn identity() -> Identity {
-        Identity { cluster: 7, node: NodeId(1), incarnation: 3 }
+        Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 }
     }
 
     #[test]

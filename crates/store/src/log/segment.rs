@@ -49,7 +49,7 @@ use crate::disk::map::AppendMap;
 use crate::disk::{Disk, FileKind, Region, grow_with_zeros};
 use crate::error::{StoreError, is_no_space};
 use crate::identity::Identity;
-use raft::types::{Index, LogId, NodeId, Term};
+use raft::types::{ClusterId, Index, LogId, NodeId, Term};
 
 /// Bytes of a segment before the first batch.
 pub(crate) const HEADER: u64 = 4096;
@@ -132,7 +132,7 @@ impl SegmentHeader {
         let mut out = vec![0; COVERED];
         out[0..8].copy_from_slice(&MAGIC);
         out[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        out[16..32].copy_from_slice(&self.identity.cluster.to_le_bytes());
+        out[16..32].copy_from_slice(&self.identity.cluster.0.to_le_bytes());
         let mut flags = 0;
         if self.prev_chain.is_none() {
             flags |= CHAIN_LOST;
@@ -181,7 +181,7 @@ impl SegmentHeader {
         {
             return None;
         }
-        let cluster = u128::from_le_bytes(*bytes.get(16..)?.first_chunk()?);
+        let cluster = ClusterId(u128::from_le_bytes(*bytes.get(16..)?.first_chunk()?));
         let flags = word(bytes, 96)?;
         Some(Self {
             identity: Identity {
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn headers_survive_their_encoding_and_no_flipped_bit_is_believed() {
         let header = SegmentHeader {
-            identity: Identity { cluster: 7, node: NodeId(2), incarnation: 9 },
+            identity: Identity { cluster: ClusterId(7), node: NodeId(2), incarnation: 9 },
             sequence: 3,
             base: 1 << 20,
             prev: LogId { term: Term(4), index: Index(99) },

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::sync::Arc;
 
 use raft::message::IoToken;
-use raft::types::{EntryKind, Index, LogId, NodeId, Term};
+use raft::types::{ClusterId, EntryKind, Index, LogId, NodeId, Term};
 use rustix::fs::{Advice, fadvise};
 use store::disk::LinuxDisk;
 use store::disk::throttle::Unthrottled;
@@ -23,7 +23,7 @@ fn appends_do_not_read_from_the_disk_even_if_the_cache_lost_the_zeros() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let options =
         LogOptions { dir: dir.path().to_owned(), segment_bytes: SEGMENT, repairable: false };
-    let identity = Identity { cluster: 1, node: NodeId(1), incarnation: 1 };
+    let identity = Identity { cluster: ClusterId(1), node: NodeId(1), incarnation: 1 };
     let disk = Arc::new(LinuxDisk::new(None));
     let (mut log, _) = Log::open(disk, options, identity.node, || identity).unwrap();
     let mut appends_that_read = 0;

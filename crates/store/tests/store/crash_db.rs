@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use raft::types::{Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, NodeId, Rules, Term};
 use store::db::snapshot::Receiver;
 use store::db::{Db, DbOptions, Tree};
 use store::disk::{Disk, FileKind, Region};
@@ -17,7 +17,7 @@ use store::{Identity, Shrink, StoreError, Unthrottled};
 use testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, Survival, patterned, threshold_len};
 
 const PAGE: usize = 4096;
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
 const MAP_MAX: u64 = 16 << 20;
 const PATH: &str = "/data/mmapd.db";
 

@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use crate::QUICK;
 use raft::message::IoToken;
-use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Term};
+use raft::types::{ClusterId, EntryKind, HardState, Index, LogId, NodeId, Term};
 use store::disk::{Disk, LinuxDisk};
 use store::log::frame;
 use store::{Identity, Log, LogOptions, PendingInstall, Recovered, StoreError, Unthrottled};
 use testing::{Rng, SimDisk, Survival};
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
 const SEGMENT: u64 = 16 << 10;
 
 /// An entry as the model has it.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft::message::IoToken;
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, Index, LogId, NodeId, Rules, Term};
 use store::disk::map::PAGE;
 use store::{
     Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError, Throttle, Tree,
@@ -15,7 +15,7 @@ use store::{
 };
 use testing::{Rng, SimDisk, patterned};
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
 /// The rules of the classic layout and of the compact one.
 const LAYOUTS: [Rules; 2] = [Rules::FIRST, Rules(7)];
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use crate::QUICK;
 use raft::message::IoToken;
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, EntryKind, Index, LogId, NodeId, Rules, Term};
 use store::disk::{Disk, FileKind, LinuxDisk};
 use store::{Db, DbOptions, Finding, Identity, Log, LogOptions, Scrub, Shrink, StoreError, Tree};
 use testing::{Rng, SimDisk, threshold_len};
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 3 };
 const PAGE: usize = 4096;
 
 struct Store {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use raft::types::{Index, LogId, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, NodeId, Rules, Term};
 use store::db::defrag::DefragCopy;
 use store::db::snapshot::Receiver;
 use store::db::{CheckpointDone, CheckpointJob, Db, DbOptions, KEY_MAX, Snapshot, Tree, VALUE_MAX};
@@ -21,7 +21,7 @@ use testing::{Rng, SimDisk, patterned, threshold_len};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
 
 fn any_key(rng: &mut Rng) -> Vec<u8> {
     let n = match rng.below(4) {
@@ -547,7 +547,9 @@ fn foreign_files_are_refused() {
     let open = |identity| Db::open(Arc::new(LinuxDisk::new(None)), options.clone(), identity);
     drop(open(IDENTITY).unwrap());
     drop(open(Identity { incarnation: 9, ..IDENTITY }).unwrap());
-    for other in [Identity { cluster: 8, ..IDENTITY }, Identity { node: NodeId(2), ..IDENTITY }] {
+    for other in
+        [Identity { cluster: ClusterId(8), ..IDENTITY }, Identity { node: NodeId(2), ..IDENTITY }]
+    {
         assert!(matches!(open(other), Err(StoreError::Foreign { .. })));
     }
 }

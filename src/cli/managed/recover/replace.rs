@@ -14,7 +14,7 @@ use crate::server::managed::journal::{Inherited, Journal};
 use archive::recovery::{self, Filled, Growth, Inputs, Plan, RecoverySource};
 use archive::{Progress, Target};
 use credentials::pki::{PrivateKey, Roster};
-use raft::types::{Index, LogId, Membership, NodeId};
+use raft::types::{ClusterId, Index, LogId, Membership, NodeId};
 use replica::node::DataDir;
 use replica::node::bootstrap::RecoveredData;
 use replica::node::offline::Survey;
@@ -35,7 +35,7 @@ pub(super) fn plan_and_replace(
     let inputs = Inputs {
         config,
         survivor,
-        cluster: u128::from_str_radix(&config.cluster.id, 16).ok(),
+        cluster: config.cluster.id.parse::<ClusterId>().ok(),
         url: args.archive_url(),
         identity: (identity.unwrap_or(&config.backup.identity), "--identity"),
         target: args.target(),
@@ -185,7 +185,7 @@ impl Recovery<'_> {
                 report::rows(&rows)?;
             }
         }
-        let from = format!("{cluster:032x}");
+        let from = cluster.to_string();
         let inherited = self.inherit(members.roster)?.map(|mut inherited| {
             // After `mmapd restore`, the roster is still that of the original.
             let restored = self.plan.restore_note().map(|it| it.revision);
@@ -218,7 +218,11 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn check_members(&self, cluster: u128, members: &Members) -> Result<Vec<report::Row>, Fatal> {
+    fn check_members(
+        &self,
+        cluster: ClusterId,
+        members: &Members,
+    ) -> Result<Vec<report::Row>, Fatal> {
         let Plan { inputs: Inputs { survivor, .. }, source, latest, .. } = self.plan;
         let chosen = survivor.filter(|_| source == RecoverySource::Survivor);
         let archived = LogId { index: Index(latest.index), ..LogId::default() };
@@ -228,7 +232,7 @@ impl Recovery<'_> {
             last: chosen.map_or(archived, |it| it.last),
             committed: chosen.map_or(archived, |it| it.committed).index,
         };
-        let mut old = OldCluster::new(format!("{cluster:032x}"), data);
+        let mut old = OldCluster::new(cluster.to_string(), data);
         if let Some((setup, stored)) = self.machine.setup.as_ref().zip(members.roster.as_ref()) {
             old.add_enrolled(&setup.tls, stored)?;
         }

@@ -57,10 +57,7 @@ pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
 /// The rest of the plan, which needs the restored data.
 pub(super) fn restored(plan: &Plan<'_>, point: Point, draft: &Draft) -> Result<(), Fatal> {
     if plan.inputs.target != Target::Latest {
-        row(
-            "point",
-            &format!("{point} of cluster {:032x}; all later writes are lost", draft.source),
-        )?;
+        row("point", &format!("{point} of cluster {}; all later writes are lost", draft.source))?;
     }
     access(&draft.details.access)
 }
@@ -86,7 +83,7 @@ pub(super) fn rehearsal(is_managed: bool, has_key: bool) -> Result<(), Fatal> {
 fn survivor(survey: &Survey) -> String {
     let Survey { identity, last, committed, .. } = survey;
     let mut text = format!(
-        "node {} of cluster {:032x} ends at entry {} of term {}",
+        "node {} of cluster {} ends at entry {} of term {}",
         identity.node.0, identity.cluster, last.index, last.term
     );
     if survey.changed_ms != 0 {

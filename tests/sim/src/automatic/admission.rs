@@ -3,14 +3,14 @@
 use engine::bootstrap::{Applicant, Denial, StoredData};
 use engine::data_dir::Joined;
 use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 
 use super::machine::Process;
 use super::{Plan, REQUEST_TICKS, World, is_voter};
 use crate::scripted::url;
 
 /// The cluster's ID and its members.
-type Admission = Result<(u128, Membership), Denial>;
+type Admission = Result<(ClusterId, Membership), Denial>;
 
 enum Stage {
     Sent { to: u64 },
@@ -36,7 +36,7 @@ impl World {
         }
         let commit = core.raft().commit();
         let chain = core.log().chain_at(commit);
-        let cluster = format!("{:032x}", self.lab.clusters[&id]);
+        let cluster = self.lab.clusters[&id].to_string();
         let to = self.listed_node(id);
         self.apply(
             id,

@@ -7,6 +7,7 @@ use testing::SimDisk;
 use super::machine::data_dir;
 use super::sources::Replayed;
 use super::{CALM_TICKS, Plan, World};
+use raft::types::ClusterId;
 
 /// Ticks with writes before a disaster, and with faults after it.
 const BEFORE_TICKS: u64 = 120;
@@ -51,7 +52,7 @@ impl World {
     }
 
     /// Records the keys of the mounted volumes, which the draft of `successor` must have.
-    pub(super) fn note_recovery(&mut self, successor: u128) {
+    pub(super) fn note_recovery(&mut self, successor: ClusterId) {
         let disks = self.mounted_disks();
         let survivors: Vec<_> = disks.iter().filter_map(|disk| self.survey(disk)).collect();
         self.expected.insert(successor, self.keys_in(&survivors));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engine::bootstrap::{BootstrapReply, InitialMember, Observations, RecoveryOrder, Step};
 use engine::data_dir::{ClusterSettings, DataDir, Marker, StartupAction, startup_action};
-use raft::types::Membership;
+use raft::types::{ClusterId, Membership};
 use store::StoreError;
 use testing::{SimDisk, Survival};
 
@@ -18,7 +18,7 @@ use crate::scripted::{db_path, url};
 /// What the checks know about a volume on which a node has run.
 #[derive(Clone)]
 pub(super) struct Volume {
-    pub(super) cluster: u128,
+    pub(super) cluster: ClusterId,
     pub(super) incarnation: u64,
     /// The newest configuration in its log.
     pub(super) latest: Membership,

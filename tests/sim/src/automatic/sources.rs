@@ -11,7 +11,7 @@ use engine::OpenOptions;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::recovery_source::{self, ArchivedLog, RecoverySource, SurvivorEnd};
-use raft::types::{Index, LogId, Membership, NodeId, Term};
+use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Term};
 use state::backup::{Ancestor, InheritedBackups, record_ancestors, restart_archive};
 use state::{Limits, View};
 use store::inspect::{DbInspector, Findings, LogReport, inspect_log};
@@ -138,7 +138,7 @@ impl World {
         let view = View::new(self.lab.nodes[&id].core.published().snapshot());
         let newest = self.writes.iter().rfind(|it| view.get(it.key.as_bytes()).unwrap().is_some());
         Summary {
-            cluster: format!("{:032x}", self.lab.clusters[&id]),
+            cluster: self.lab.clusters[&id].to_string(),
             name: Some(String::new()),
             last: self.lab.nodes[&id].core.applied().0,
             written_ms: newest.map_or(0, |it| it.sent_at),
@@ -149,7 +149,7 @@ impl World {
 
     fn new_cluster_options(&mut self, id: u64) -> OpenOptions {
         let fresh = Identity {
-            cluster: self.rng.draw().into(),
+            cluster: ClusterId(self.rng.draw().into()),
             node: NodeId(id),
             incarnation: self.rng.draw(),
         };

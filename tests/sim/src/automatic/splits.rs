@@ -24,6 +24,7 @@ use state::events::{ACKNOWLEDGED, RIVALS};
 use state::{ClusterEvent, Command, EventKind, Request, Table, View};
 
 use super::World;
+use raft::types::ClusterId;
 use successors::Encounter;
 
 const TICKS: u64 = 1200;
@@ -50,7 +51,7 @@ pub(super) const SITUATIONS: &[&str] = &[
 
 /// A run of `mmapd recover` that watches the archive.
 struct Watch {
-    cluster: u128,
+    cluster: ClusterId,
     began_at: u64,
     ends: Vec<u64>,
 }
@@ -62,7 +63,7 @@ struct Life {
     acknowledged_at: u64,
     is_idle: bool,
     /// The clusters that it has replaced, directly or through others.
-    replaced: BTreeSet<u128>,
+    replaced: BTreeSet<ClusterId>,
     url: String,
     predecessor_urls: PredecessorUrls,
     /// The tick of each upload, and that of the newest write in it.
@@ -71,7 +72,7 @@ struct Life {
 
 #[derive(Default)]
 struct Splits {
-    lives: BTreeMap<u128, Life>,
+    lives: BTreeMap<ClusterId, Life>,
     watches: BTreeMap<u64, Watch>,
     /// The machines that do not reach the archive.
     offline: BTreeSet<u64>,
@@ -130,7 +131,7 @@ impl World {
     fn begin_recovery(&mut self, splits: &mut Splits, id: u64) {
         let cluster = self.lab.clusters[&id];
         let summaries: Vec<_> = self.archives.values().map(|it| it.summary.clone()).collect();
-        if !lineage::successors(&summaries, &format!("{cluster:032x}")).is_empty() {
+        if !lineage::successors(&summaries, &cluster.to_string()).is_empty() {
             self.count("refused for a successor");
         } else if self.archives.contains_key(&cluster) {
             self.stop(id);
@@ -172,7 +173,7 @@ impl World {
         self.replace(splits, id, cluster);
     }
 
-    fn replace(&mut self, splits: &mut Splits, id: u64, old: u128) {
+    fn replace(&mut self, splits: &mut Splits, id: u64, old: ClusterId) {
         if Some(old) != self.cluster {
             self.count("recovered a successor");
         }
@@ -237,7 +238,7 @@ impl World {
             return;
         }
         for ConflictingCluster { cluster, relationship, .. } in clusters {
-            let life = &splits.lives[&u128::from_str_radix(&cluster, 16).unwrap()];
+            let life = &splits.lives[&cluster.parse::<ClusterId>().unwrap()];
             let lifetime = life.created_at + 1..=life.uploads.last().map_or(0, |(at, _)| *at);
             let has_outlived = splits.lives.values().any(|it| lifetime.contains(&it.created_at));
             assert!(
@@ -279,10 +280,7 @@ impl World {
             **other != cluster && (life.url == own.url || own.replaced.contains(*other))
         });
         if let Some((other, life)) = others.find(|(_, life)| life.uploads.iter().any(is_overdue)) {
-            assert!(
-                self.open_incident(id).is_some(),
-                "cluster {cluster:x} does not report {other:x}"
-            );
+            assert!(self.open_incident(id).is_some(), "cluster {cluster} does not report {other}");
             self.count(if life.url != own.url {
                 "required an incident about another URL"
             } else if own.acknowledged_at == 0 {

@@ -3,6 +3,7 @@
 use std::ops::Bound::Unbounded;
 
 use super::*;
+use raft::types::ClusterId;
 
 /// Whether an acknowledged entry is still there. A newer leader may replace it.
 pub(super) fn is_in_log(core: &Core<Wait>, (index, chain): (u64, u64)) -> bool {
@@ -87,7 +88,7 @@ impl Sim {
         if packet.channel == engine::Channel::Bulk {
             return false;
         }
-        let us = Address { cluster: 7, node: packet.to, incarnation: 0, rules: NEWEST };
+        let us = Address { cluster: ClusterId(7), node: packet.to, incarnation: 0, rules: NEWEST };
         let mut bytes = BytesMut::from(&packet.head[..]);
         let Ok(Some(packet)) = wire::decode(us, &mut bytes) else { return false };
         let wire::Content::Protocol(envelope) = packet.content else { return false };

@@ -4,6 +4,7 @@ use engine::Alarm;
 
 use super::nodes::db_path;
 use super::*;
+use raft::types::ClusterId;
 
 /// Is nothing of its files damaged, be it noticed or not?
 fn is_whole(core: &Core<Wait>) -> bool {
@@ -148,7 +149,7 @@ impl Sim {
         }
         let it = &self.nodes[node];
         let options = nodes::db_options();
-        let identity = Identity { cluster: 7, node: it.id, incarnation: 1 };
+        let identity = Identity { cluster: ClusterId(7), node: it.id, incarnation: 1 };
         let changed = Db::open(Arc::new(it.disk.clone()), options, identity).and_then(|mut db| {
             let mut txn = db.begin();
             txn.put(Tree::Meta, b"rogue", b"1")?;
@@ -173,7 +174,7 @@ impl Sim {
             (raft.id(), raft.term())
         };
         let SimNode { incarnation, rules, .. } = self.nodes[leader];
-        let us = Address { cluster: 7, node: from, incarnation, rules };
+        let us = Address { cluster: ClusterId(7), node: from, incarnation, rules };
         // A leader with a lease would know that it told them: words cannot be put in its mouth.
         let told = if self.plan.lease { 0 } else { self.nodes.len() };
         for node in (0..told).filter(|node| *node != spared && *node != leader) {

@@ -4,6 +4,7 @@ use store::log::frame;
 
 use super::*;
 use crate::scripted::STEPS_MAX;
+use raft::types::ClusterId;
 
 /// How much of a turn is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ impl Sim {
         // As `raft.lease` makes it of the default times: two ticks less, and 5 % less.
         raft.lease = self.plan.lease.then_some(427_500);
         OpenOptions {
-            fresh: Identity { cluster: 7, node: it.id, incarnation: it.incarnation },
+            fresh: Identity { cluster: ClusterId(7), node: it.id, incarnation: it.incarnation },
             members: if it.joined.is_some() { BTreeMap::new() } else { self.founding().addresses },
             joined: it.joined.clone(),
             log: LogOptions {
@@ -440,7 +441,7 @@ impl Sim {
 
     pub(super) fn deliver(&mut self, node: usize, bytes: &[u8]) -> Result<(), Violation> {
         let SimNode { id, rules, .. } = self.nodes[node];
-        let us = Address { cluster: 7, node: id, incarnation: 0, rules };
+        let us = Address { cluster: ClusterId(7), node: id, incarnation: 0, rules };
         let mut buffer = BytesMut::from(bytes);
         let packet = match wire::decode(us, &mut buffer) {
             Ok(packet) => {
@@ -496,7 +497,7 @@ impl Sim {
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[node].disk.clone());
         let path = store::db::unfinished(&db_path());
         drop(disk.remove(&path));
-        let identity = Identity { cluster: 7, node: to, incarnation: 1 };
+        let identity = Identity { cluster: ClusterId(7), node: to, incarnation: 1 };
         let received = (|| {
             let mut receiver = Receiver::create(disk, &path, identity, 32 << 20)?;
             let mut place = 0;
@@ -534,7 +535,7 @@ impl Sim {
     fn refused_files(&mut self, node: usize) -> Result<(), Violation> {
         self.report.outdated += 1;
         let it = &self.nodes[node];
-        let identity = Identity { cluster: 7, node: it.id, incarnation: it.incarnation };
+        let identity = Identity { cluster: ClusterId(7), node: it.id, incarnation: it.incarnation };
         match Db::open(Arc::new(it.disk.clone()), db_options(), identity) {
             Ok(db) if db.promised() <= it.rules => {
                 Err(Violation(format!("{} has newer rules in its log alone", it.id)))

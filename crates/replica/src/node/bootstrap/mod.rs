@@ -31,6 +31,7 @@ use crate::peers::{self, Asked, BootstrapClient, JoinError, JoinRequest};
 use credentials::Credentials;
 use engine::bootstrap::{BootstrapReply, Decision, ReportedData};
 use engine::data_dir::{DataDir, Marker};
+use raft::types::ClusterId;
 use settings::Config;
 use store::StoreError;
 
@@ -81,7 +82,7 @@ struct WaitingState {
     /// Bootstrap is complete, so no more members can be excluded.
     decided: bool,
     /// The cluster whose nodes address this one as a member.
-    claimed: Option<u128>,
+    claimed: Option<ClusterId>,
     /// Those nodes.
     claimants: BTreeSet<u64>,
 }
@@ -318,8 +319,7 @@ async fn is_claimed(Startup { config, waiting, .. }: Startup<'_>) -> bool {
         let claimed = waiting.state().claimed;
         if let Some(cluster) = claimed {
             let why = lost(config);
-            waiting
-                .say(format!("other nodes expect it as a member of cluster {cluster:032x}. {why}"));
+            waiting.say(format!("other nodes expect it as a member of cluster {cluster}. {why}"));
             return true;
         }
         sleep(PAUSE).await;

@@ -22,7 +22,7 @@ use credentials::Credentials;
 use engine::bootstrap::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};
 use engine::data_dir::{DataDir, Marker};
 use engine::node_ids;
-use raft::types::{LogId, Term};
+use raft::types::{ClusterId, LogId, Term};
 use settings::{Config, Recover, RecoverPoint};
 use store::StoreError;
 
@@ -50,8 +50,8 @@ pub fn recovery_hint(handle: &Handle, config: &Config) -> Option<String> {
         .then(|| hint(handle.shared.us.cluster, handle.term(), config))
 }
 
-pub(super) fn hint(cluster: u128, term: u64, config: &Config) -> String {
-    let value = format!("{cluster:032x}:{term}");
+pub(super) fn hint(cluster: ClusterId, term: u64, config: &Config) -> String {
+    let value = format!("{cluster}:{term}");
     let state = match &config.cluster.recover {
         set if set.is_empty() => "",
         set if *set == value => "The log says what the recovery waits for. ",

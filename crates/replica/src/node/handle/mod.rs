@@ -46,7 +46,7 @@ use duplicates::Duplicates;
 use engine::bootstrap::InitialMember;
 use engine::{AccountsMirror, Process, Refusal, Unavailable};
 use forwarding::ForwardedRenewals;
-use raft::types::NodeId;
+use raft::types::{ClusterId, NodeId};
 use read_batches::ReadBatches;
 use renewals::Renewals;
 use snapshot_receiver::SnapshotReceiver;
@@ -135,16 +135,21 @@ impl Handle {
         self.shared.foreign_clusters.is_isolated()
     }
 
-    /// The cluster's id, in hexadecimal.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.shared.us.cluster
+    }
+
+    /// [`Handle::cluster`] as the text that responses, rosters and archives have.
     #[must_use]
     pub fn cluster_id(&self) -> String {
-        format!("{:032x}", self.shared.us.cluster)
+        self.shared.us.cluster.to_string()
     }
 
     /// The upper 64 bits of the cluster id.
     #[must_use]
     pub fn short_cluster_id(&self) -> u64 {
-        u64::try_from(self.shared.us.cluster >> 64).unwrap_or_default()
+        u64::try_from(self.shared.us.cluster.0 >> 64).unwrap_or_default()
     }
 
     #[must_use]
@@ -230,12 +235,6 @@ impl Handle {
     #[must_use]
     pub fn take_rejections(&self) -> Vec<NodeId> {
         self.shared.peers.take_rejections()
-    }
-
-    /// Whether this is the ID of the node's cluster.
-    #[must_use]
-    pub fn is_cluster(&self, id: u128) -> bool {
-        id == self.shared.us.cluster
     }
 
     /// Prepares a watch that has been admitted.

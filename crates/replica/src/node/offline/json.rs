@@ -184,7 +184,7 @@ impl<'a> LogOut<'a> {
         });
         Self {
             directory: &log.dir,
-            cluster: saved.map(|slot| format!("{:032x}", slot.identity.cluster)),
+            cluster: saved.map(|slot| slot.identity.cluster.to_string()),
             node: saved.map(|slot| slot.identity.node.0),
             term: log.hard.term.0,
             vote: log.hard.vote.map(|vote| vote.0),

@@ -28,7 +28,7 @@ use credentials::auth::Accounts;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::node_ids;
-use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Rules, Term};
 use settings::Config;
 use state::backup::{
     Ancestor, InheritedBackups, WITHOUT_HISTORY, drop_archive, drop_history, drop_row,
@@ -52,7 +52,7 @@ pub struct Restored {
     /// The revision in the backup.
     pub was: u64,
     /// The id of the new cluster, if it has a single node.
-    pub cluster: u128,
+    pub cluster: ClusterId,
     /// How many members were named.
     pub members: usize,
     /// Whether the backup had a stored `backup.url`, which the new cluster does not have.
@@ -90,9 +90,9 @@ pub struct Draft {
     options: DbOptions,
     identity: Identity,
     /// The cluster that was backed up.
-    pub source: u128,
+    pub source: ClusterId,
     /// If `source` is itself an unused restore, the cluster and the entry that the event names.
-    pub original: Option<(u128, u64)>,
+    pub original: Option<(ClusterId, u64)>,
     /// By default, the new cluster is a copy of `source` at the restored entry.
     pub ancestors: Option<Vec<Ancestor>>,
     pub backups: InheritedBackups,
@@ -116,7 +116,7 @@ impl Draft {
             disk,
             options,
             identity,
-            source: 0,
+            source: ClusterId::default(),
             original: None,
             ancestors: None,
             backups: InheritedBackups::default(),
@@ -299,7 +299,7 @@ fn complete(
         Purpose::Restore => drop_requirement(&mut db, config)?,
         Purpose::Recovery => None,
     };
-    if draft.source != 0 {
+    if draft.source != ClusterId::default() {
         record_ancestors(&mut db, &ancestors)?;
     }
     checkpoint(&mut db)?;
@@ -312,7 +312,7 @@ fn complete(
     let log = open_options(config, None).log;
     beginning
         .make_log(&draft.disk, LogOptions { dir: dir.draft(DraftKind::Restore).log, ..log })?;
-    if draft.source != 0 {
+    if draft.source != ClusterId::default() {
         let (source, revision) = draft.original.unwrap_or((draft.source, reached.applied.index.0));
         let note = RestoreNote {
             incarnation: draft.identity.incarnation,
@@ -397,7 +397,7 @@ fn bootstrap_state(
     archive: Option<String>,
 ) -> InitialMember {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
-    hash.update(&old.cluster.to_le_bytes());
+    hash.update(&old.cluster.0.to_le_bytes());
     hash.update(&old.digest.to_le_bytes());
     hash.update(&old.chain.to_le_bytes());
     hash.update(&old.applied.index.0.to_le_bytes());

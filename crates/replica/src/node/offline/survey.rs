@@ -13,7 +13,7 @@ use crate::node::restore_note::RestoreNote;
 use engine::data_dir::Marker;
 use engine::membership_of;
 use engine::recovery_source::SurvivorEnd;
-use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
+use raft::types::{ClusterId, EntryKind, Index, LogId, Membership, NodeId};
 use state::View;
 use store::db::discard;
 use store::inspect::readonly::ReadOnlyDisk;
@@ -115,7 +115,7 @@ impl Files {
     }
 
     /// The cluster and the last committed entry, as far as corrupt or incomplete files show them.
-    pub fn last_commit(&self) -> Result<(Option<u128>, LogId), StoreError> {
+    pub fn last_commit(&self) -> Result<(Option<ClusterId>, LogId), StoreError> {
         let log = inspect_log(&*self.disk, &self.log, &mut |_| {})?;
         let file = DbInspector::open(&*self.disk, &self.db, &mut Findings::default())?;
         let identity = file.as_ref().and_then(DbInspector::identity);

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::*;
-use raft::types::Term;
+use raft::types::{ClusterId, Term};
 use state::{Command, Conditions, Lifetime, digest};
 use store::Entry;
 use store::disk::LinuxDisk;
@@ -20,7 +20,7 @@ fn store(dir: &Path, also: &[(Tree, &[u8], &[u8])]) -> PathBuf {
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };
-    let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+    let identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
     let mut db = Db::open(Arc::new(LinuxDisk::new(None)), options, identity).unwrap();
     let put = Command::Put {
         key: Bytes::from_static(b"k"),

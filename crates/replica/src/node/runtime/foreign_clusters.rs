@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use credentials::auth::SharedAuthStore;
 use engine::data_dir::{DataDir, Marker};
+use raft::types::ClusterId;
 use settings::Config;
 use store::StoreError;
 
@@ -54,12 +55,12 @@ impl ForeignClusters {
     }
 
     /// Records that a node of `cluster` sent a packet, or answered at the address of a member.
-    pub(crate) fn note_foreign(&self, cluster: u128) {
+    pub(crate) fn note_foreign(&self, cluster: ClusterId) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() > ALARM) {
             telemetry::log!(
                 WARN,
-                cluster = format!("{cluster:032x}"),
+                cluster = cluster.to_string(),
                 "a peer's address is used by a node of another cluster"
             );
         }
@@ -67,7 +68,7 @@ impl ForeignClusters {
     }
 
     /// Isolates this single-node cluster, because a peer addresses it as a member of `cluster`.
-    pub(crate) fn note_claim(&self, cluster: u128) {
+    pub(crate) fn note_claim(&self, cluster: ClusterId) {
         let (settings, access) = (&self.config.cluster, &self.access);
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
         // Without authentication between nodes, any client could stop this node.
@@ -75,7 +76,7 @@ impl ForeignClusters {
         {
             return;
         }
-        let id = format!("{cluster:032x}");
+        let id = cluster.to_string();
         telemetry::log!(
             ERROR,
             "this node bootstrapped a single-node cluster, but other nodes expect it as a \

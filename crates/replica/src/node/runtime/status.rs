@@ -13,7 +13,7 @@ use engine::{
     APPLY_LAG_MAX, Alarm, Answer, Core, DefragError, Event, Measured, Refusal, Replaced, Stall,
     WriteError,
 };
-use raft::types::{Membership, NodeId};
+use raft::types::{ClusterId, Membership, NodeId};
 use raft::{Raft, RoleKind, WaitsFor};
 use settings::Config;
 use state::View;
@@ -198,7 +198,7 @@ pub(crate) fn role_name(raft: &Raft) -> RoleName {
 }
 
 impl MetricsRecorder {
-    pub(crate) fn new(metrics: &'static Metrics, cluster: u128, config: &Config) -> Self {
+    pub(crate) fn new(metrics: &'static Metrics, cluster: ClusterId, config: &Config) -> Self {
         metrics.process_start.set(metrics::lossy(wall_ms() / 1000));
         metrics.idempotency_limit.set(metrics::lossy(config.storage.idempotency_bytes));
         let settings = &metrics.settings;
@@ -206,7 +206,7 @@ impl MetricsRecorder {
         settings.scrub_interval.set(config.storage.scrub_interval.as_secs_f64());
         metrics.name_node(config.node.id);
         let peers = PeerSeries { metrics, series: Arc::default() };
-        let cluster_id = format!("{cluster:032x}");
+        let cluster_id = cluster.to_string();
         Self { metrics, peers, cluster_id, tick: config.raft.tick, last: Last::default() }
     }
 
@@ -509,7 +509,7 @@ impl Lost for PeerObserver {
         drop(self.inbox.try_send(Task::Event(event)));
     }
 
-    fn other_cluster(&self, cluster: u128) {
+    fn other_cluster(&self, cluster: ClusterId) {
         self.foreign_clusters.note_foreign(cluster);
     }
 

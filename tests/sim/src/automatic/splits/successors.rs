@@ -6,14 +6,15 @@ use engine::bootstrap::RecoveryReport;
 
 use super::super::machine::data_dir;
 use super::{CHECK_TICKS, Splits, World};
+use raft::types::ClusterId;
 
 /// What a running node believes, and what it has really met.
 #[derive(Default)]
 pub(super) struct Encounter {
     /// The memory of its process, with its cluster's ID.
-    process: Option<(u128, OtherClusters)>,
+    process: Option<(ClusterId, OtherClusters)>,
     /// The last cluster in which it has met a successor.
-    replaced: Option<u128>,
+    replaced: Option<ClusterId>,
 }
 
 impl World {
