@@ -13,11 +13,14 @@ use settings::{Config, Storage};
 const OTHER: u64 = 128;
 /// Log segments that are preallocated or not yet removed.
 const SPARE_SEGMENTS: u64 = 4;
+/// Each segment is also a memory map, of which Linux allows 65,530 by default.
+const SEGMENTS_MAX: u64 = 16_384;
 /// A node that cannot have this many connections does not start.
 const CONNECTIONS_MIN: u64 = 32;
 
 /// Raises the limit of open files as far as the system allows, and lowers `limits.connections` to
-/// what fits into it. Without files for the next segment of the log, the node could not go on.
+/// what fits into it. Without files for the next segment of the log, the node could not go on. The
+/// log may use the files that remain.
 ///
 /// # Errors
 /// Too few connections would be left to serve clients.
@@ -35,7 +38,15 @@ pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
              (`ulimit -Hn`, LimitNOFILE of systemd)"
         );
     }
+    config.storage.segments_max = spare_segments(files, config);
     Ok(())
+}
+
+/// Log segments that fit in the files which no connection can take.
+fn spare_segments(files: u64, config: &Config) -> u64 {
+    let connections = u64::from(config.limits.connections);
+    let forwarding = connections.min(config.limits.in_flight.into());
+    files.saturating_sub(reserved(&config.storage) + connections + forwarding).min(SEGMENTS_MAX)
 }
 
 /// Checks that the hard limit leaves enough connections.
@@ -89,6 +100,15 @@ fn connections(files: u64, reserved: u64, in_flight: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_log_takes_no_files_from_clients() {
+        let mut config = Config::default();
+        (config.limits.connections, config.limits.in_flight) = (1000, 100);
+        let used = reserved(&config.storage) + 1100;
+        let spare = [used - 1, used + 7, u64::MAX].map(|files| spare_segments(files, &config));
+        assert_eq!(spare, [0, 7, SEGMENTS_MAX]);
+    }
 
     #[test]
     fn clients_leave_files_for_everything_else() {

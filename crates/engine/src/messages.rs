@@ -1,6 +1,7 @@
 //! The inputs and outputs of [`super::core::Core`]: events and actions.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use super::membership::{MemberChange, MembershipError, TransferError};
 use crate::write::WriteResult;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
+use store::disk::map::AppendMap;
 use store::{
     CheckpointDone, CheckpointJob, Db, Finding, HeapPages, PinnedCheckpoint, Scrub, SpareDone,
     SpareJob, StoreError, SyncJob, Synced,
@@ -155,6 +157,8 @@ pub struct SnapshotTransfer {
 pub enum Garbage {
     /// A database that was replaced.
     Db(Box<Db>),
+    /// A log segment whose file was removed.
+    Segment(Arc<AppendMap>),
     /// The pages that a checkpoint has written.
     Pages(HeapPages),
 }

@@ -190,12 +190,16 @@ pub struct Storage {
     /// Maximum time between a change and the next checkpoint.
     #[serde(with = "units::duration")]
     pub checkpoint_interval: Duration,
-    /// Log retained after a checkpoint, so that briefly disconnected followers need no snapshot.
+    /// Log retained after a checkpoint. The leader [retains more](capacity.md#absent-members) for absent
+    /// members, unless this is `0B`.
     ///
     /// While a member receives a snapshot, later entries are retained too, up to half of the free
     /// disk space.
     #[serde(with = "units::size")]
     pub log_retain: u64,
+    /// How many log segments fit in the limit on open files. This is no setting.
+    #[serde(skip)]
+    pub segments_max: u64,
     /// Number of past changes to [retain](api.md#retention).
     ///
     /// They serve to resume watches and read old revisions. The leader's setting applies
@@ -1094,6 +1098,7 @@ impl Default for Storage {
             checkpoint_log: 128 << 20,
             checkpoint_interval: Duration::from_secs(30),
             log_retain: 64 << 20,
+            segments_max: 0,
             history: 100_000,
             history_bytes: 1 << 30,
             auto_compaction: true,

@@ -107,7 +107,8 @@ fn a_log_is_read_while_it_grows() {
         drop(end);
         reading.join().unwrap();
     });
-    assert_eq!(log.truncate_log(Index(9)).unwrap().is_some(), log.first() > Index(1));
+    assert_eq!(log.truncate_log(Index(9)).is_some(), log.first() > Index(1));
+    while log.remove_obsolete().unwrap().is_some() {}
     let left = read_all(&log.reader(), 24);
     assert_eq!(left, 24 - log.first().0 + 1);
     drop((log, reader));

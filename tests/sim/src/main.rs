@@ -23,6 +23,7 @@ mod idle;
 mod last_resort;
 mod layouts;
 mod learners;
+mod log_retention;
 mod lost_sectors;
 mod old_programs;
 #[path = "../../../crates/raft/tests/protocol/random/quorum.rs"]

@@ -122,8 +122,8 @@ fn a_log_that_nobody_needs_is_dropped() {
     assert!(((30 << 10)..(60 << 10)).contains(&largest), "{largest} bytes");
 }
 
-/// A follower that answers and is slow gets its entries from the log, within limits. One that is
-/// gone needs a snapshot when it returns.
+/// A follower that answers and is slow gets its entries from the log, within limits. One that
+/// misses more needs a snapshot when it returns.
 #[test]
 fn the_log_keeps_what_a_slow_follower_lacks() {
     let mut lab = Lab::settled_with(

@@ -1,12 +1,11 @@
-//! Checkpoints, log truncation, and sending and installing snapshots.
+//! Checkpoints, and sending and installing snapshots.
 
 use super::Core;
 use super::checkpoints::Usage;
 use crate::archive_log::ArchiveLog;
-use crate::messages::{Actions, Answer, Arrived, SnapshotTransfer};
+use crate::messages::{Actions, Answer, Arrived, Garbage, SnapshotTransfer};
 use crate::write::WriteError;
 use raft::message::{Input, SnapshotMeta};
-use raft::progress::Progress;
 use raft::types::{Index, NodeId};
 use store::{Frozen, PendingInstall, PinnedCheckpoint, StoreError};
 
@@ -54,38 +53,6 @@ impl<W> Core<W> {
     /// Gives the archiver access to the log.
     pub fn archive_log(&mut self) -> ArchiveLog {
         self.archive_log.get_or_insert_with(|| ArchiveLog::new(self.reader.clone())).clone()
-    }
-
-    /// Drops log segments that are not needed for a restart or, within limits, by a follower or by
-    /// continuous backups.
-    pub(super) fn truncate_log(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let retained = if self.is_disk_full() { 0 } else { self.options.log_retain_bytes };
-        if self.log.size_bytes() <= retained {
-            return Ok(());
-        }
-        let mut upto = self.db.log_needed_from().index;
-        if let Some(needed) = self.defrag_needs() {
-            upto = upto.min(needed);
-        }
-        if self.log.size_bytes() <= 4 * retained
-            && let Some(slowest) = self.slowest_active_match()
-        {
-            upto = upto.min(slowest);
-        }
-        if !self.is_disk_full()
-            && let Some(needed) = self.transfers_need(upto)
-        {
-            upto = upto.min(needed);
-        }
-        if !self.is_disk_full()
-            && let Some(uploaded) = self.archive_log.as_ref().and_then(|it| it.droppable(&self.log))
-        {
-            upto = upto.min(uploaded);
-        }
-        if let Some(base) = self.log.truncate_log(upto)? {
-            self.step_raft(Input::Compacted { upto: base }, actions)?;
-        }
-        Ok(())
     }
 
     /// Sends the last checkpoint to a peer, if the peer may get it and knows its rules.
@@ -141,7 +108,7 @@ impl<W> Core<W> {
             return Ok(());
         };
         self.log.begin_install(PendingInstall { last: meta.last, chain })?;
-        self.db.install(&path)?;
+        actions.garbage.push(Garbage::Db(Box::new(self.db.install(&path)?)));
         if self.reader.term_at(meta.last.index) != Some(meta.last.term) {
             self.log.reset(meta.last, chain)?;
         }
@@ -175,7 +142,7 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.log.begin_install(PendingInstall { last, chain })?;
-        self.db.install(&path)?;
+        actions.garbage.push(Garbage::Db(Box::new(self.db.install(&path)?)));
         self.log.end_install()?;
         self.health.stateless = false;
         self.applied = last.index;
@@ -202,15 +169,5 @@ impl<W> Core<W> {
                 .answers
                 .push((jumped.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
         }
-    }
-
-    /// The last entry that the slowest active follower has. It will soon need the entries after it.
-    fn slowest_active_match(&self) -> Option<Index> {
-        let active = self.raft.progress().filter(|(_, progress)| self.is_active(progress));
-        active.map(|(_, progress)| progress.matched).min()
-    }
-
-    fn is_active(&self, progress: &Progress) -> bool {
-        progress.silent_ticks < self.options.active_ticks
     }
 }

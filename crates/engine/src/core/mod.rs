@@ -46,6 +46,7 @@ mod files;
 mod full_disk;
 mod handover;
 mod learners;
+mod log_retention;
 mod members;
 mod ready;
 mod repair;
@@ -107,11 +108,10 @@ pub struct CoreOptions {
     pub checkpoint_ample_bytes: u64,
     /// Ticks after which a checkpoint is due even if little has changed.
     pub checkpoint_ticks: u64,
-    /// Ticks without an answer after which the log no longer keeps entries for a follower.
+    /// Ticks without an answer after which a member no longer counts as active.
     pub active_ticks: u32,
-    /// Like `active_ticks`, for a follower that is receiving a snapshot, which is expensive to
-    /// resend.
-    pub snapshot_ticks: u32,
+    /// Ticks without an answer after which the log no longer keeps entries for a member.
+    pub absent_ticks: u32,
     /// The longest step of the replicated clock, in microseconds: the election timeout.
     pub clock_step_us: u64,
     /// Ticks without a write after which a mark is written to the log. The mark proves that the
@@ -120,6 +120,8 @@ pub struct CoreOptions {
     pub mark_ticks: u64,
     /// Bytes of log that are kept for slow followers although checkpoints cover them.
     pub log_retain_bytes: u64,
+    /// For members that lack entries, the log grows to the size of the store, but not beyond this.
+    pub log_max_bytes: u64,
     /// Nodes compare the digests of their states at every multiple of this index.
     pub digest_entries: u64,
     /// What the leader removes: expired keys, old history, old idempotency records.
@@ -524,11 +526,14 @@ impl<W> Core<W> {
         }
         self.swap_defragmented(actions)?;
         self.checkpoint_when_due(actions)?;
+        self.remove_segment(actions)?;
         // Applying entries can lead the protocol to new decisions that must be written.
         self.write(actions)?;
         self.send_entries(actions);
         self.repair(actions)?;
-        actions.again = self.can_apply() || (self.can_swap() && !self.checkpoints.is_running());
+        actions.again = self.can_apply()
+            || self.log.has_obsolete()
+            || (self.can_swap() && !self.checkpoints.is_running());
         Ok(())
     }
 
@@ -538,7 +543,11 @@ impl<W> Core<W> {
     pub fn end_step_is_short(&self, entries: u64) -> bool {
         let applies = if self.can_apply() { self.commit.0 - self.applied.0 } else { 0 };
         let is_cheap = applies == 0 || self.ticks >= self.costly_until_tick;
-        applies <= entries && is_cheap && !self.is_swapping() && !self.is_checkpoint_due()
+        applies <= entries
+            && is_cheap
+            && !self.is_swapping()
+            && !self.is_checkpoint_due()
+            && !self.log.has_obsolete()
     }
 
     /// Does this node lead while a sync is running? Then new commands wait for the next batch.

@@ -75,7 +75,7 @@ impl<W> Core<W> {
     /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
     /// far the log could be truncated otherwise.
     pub(super) fn transfers_need(&mut self, droppable: Index) -> Option<Index> {
-        let (raft, timeout) = (&self.raft, self.options.snapshot_ticks);
+        let (raft, timeout) = (&self.raft, self.options.absent_ticks);
         let matched = |id: &NodeId| {
             let (_, progress) = raft.progress().find(|(other, _)| other == id)?;
             (progress.silent_ticks < timeout).then_some(progress.matched)
@@ -86,9 +86,7 @@ impl<W> Core<W> {
         });
         let catching_up = self.transfers.catching_up.iter();
         let needed = catching_up.filter_map(|(id, last)| Some(matched(id)?.max(*last))).min()?;
-        // Filling the disk is worse than sending another snapshot.
-        let limit = self.log.free_bytes().map_or(u64::MAX, |free| free / 2);
-        (self.log.size_bytes() <= limit).then_some(needed)
+        self.log_leaves_disk_space().then_some(needed)
     }
 
     /// Handles the end of a transfer. If the peer installed the snapshot, `installed` is the last

@@ -17,8 +17,8 @@ use engine::data_dir::{ClusterSettings, DataDir, Joined};
 use engine::{CoreOptions, OpenOptions, node_ids};
 use settings::{CHECKPOINT_DIRTY_BYTES, Config, Storage};
 
-/// How long the log retains entries for an unresponsive snapshot receiver.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long the log retains entries for an unresponsive member.
+const ABSENT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Nodes compare their states at every multiple of this index.
 const DIGEST_ENTRIES: u64 = 4096;
@@ -142,10 +142,15 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         checkpoint_ample_bytes: config.checkpoint_ample_bytes(),
         checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
         active_ticks: 4 * config.raft.election_ticks(),
-        snapshot_ticks: u32::try_from(SNAPSHOT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),
+        absent_ticks: u32::try_from(ABSENT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),
         clock_step_us: u64::try_from(config.raft.election_timeout.as_micros()).unwrap_or(u64::MAX),
         mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
         log_retain_bytes: config.storage.log_retain,
+        log_max_bytes: if config.storage.log_retain == 0 {
+            0
+        } else {
+            config.storage.segments_max.saturating_mul(config.storage.segment)
+        },
         digest_entries: DIGEST_ENTRIES,
         history_age_us: history.age_us,
         limits: Limits::PRODUCTION,

@@ -742,11 +742,12 @@ impl Db {
     }
 
     /// Replaces the database by the file `from` in the same directory, which was verified before.
-    /// Snapshots and streams of the old database stay readable until they are dropped.
+    /// Snapshots and streams of the old database stay readable until they are dropped. Returns the old
+    /// database; dropping it may take a while.
     ///
     /// # Errors
     /// As for [`Db::open`]. Until the rename, an error leaves the old database in place.
-    pub fn install(&mut self, from: &Path) -> Result<(), StoreError> {
+    pub fn install(&mut self, from: &Path) -> Result<Self, StoreError> {
         let absent = || corrupt(&from.display().to_string(), 0, "there is no such database");
         let map_max = self.options.map_max;
         drop(open_file(&*self.disk, from, map_max, self.identity)?.ok_or_else(absent)?);
@@ -755,14 +756,13 @@ impl Db {
         self.reopen()
     }
 
-    /// Opens the file that has replaced the current one.
-    fn reopen(&mut self) -> Result<(), StoreError> {
+    /// Opens the file that has replaced the current one, and returns the old database.
+    fn reopen(&mut self) -> Result<Self, StoreError> {
         let (disk, options) = (Arc::clone(&self.disk), self.options.clone());
         let absent = || corrupt(&options.path.display().to_string(), 0, "vanished");
         let opened = open_file(&*disk, &options.path, options.map_max, self.identity)?;
         let opened = opened.ok_or_else(absent)?;
-        drop(self.become_other(Self::assemble(disk, options, self.identity, opened)));
-        Ok(())
+        Ok(self.become_other(Self::assemble(disk, options, self.identity, opened)))
     }
 
     /// Publishes this database to all readers that have a clone of `published`.

@@ -29,7 +29,7 @@ mod shutdown;
 pub(crate) mod spare;
 mod truncate;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
@@ -143,6 +143,8 @@ pub struct Log {
     /// Ranges of damaged entries, a copy of what the reader has.
     pub(super) damaged: Vec<(Index, Index)>,
     pub(super) segments: Vec<SegmentFile>,
+    /// Dropped segments whose files still exist, the oldest first.
+    obsolete: VecDeque<SegmentFile>,
     pub(super) active: Option<ActiveSegment>,
     next_sequence: u64,
     next_position: u64,
@@ -247,6 +249,7 @@ impl Log {
             reader,
             damaged: Vec::new(),
             segments: found.segments,
+            obsolete: VecDeque::new(),
             active: found.active,
             next_sequence: found.next_sequence,
             next_position: found.next_position,

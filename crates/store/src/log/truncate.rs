@@ -1,10 +1,13 @@
 //! Truncates the front of the log: entries that a checkpoint of the database covers, or all entries
 //! when a snapshot replaces the database.
 
+use std::sync::Arc;
+
 use super::hard_state::PendingInstall;
 use super::reader::EntryTable;
 use super::segment::path_of;
 use super::{Log, SegmentFile, StagedEntries};
+use crate::disk::map::AppendMap;
 use crate::error::StoreError;
 use raft::types::{Index, LogId};
 
@@ -12,17 +15,15 @@ use raft::types::{Index, LogId};
 const FIRST_SEGMENT: u64 = 1 << 20;
 
 impl Log {
-    /// Removes segments whose entries all have an index of at most `upto`. Returns the entry before
-    /// the new first one, or `None` if no segment could be removed.
-    ///
-    /// # Errors
-    /// `Io`: the process must exit.
-    pub fn truncate_log(&mut self, upto: Index) -> Result<Option<LogId>, StoreError> {
+    /// Drops the segments whose entries all have an index of at most `upto`, and leaves their files to
+    /// [`Log::remove_obsolete`]. Returns the entry before the new first one, or `None` if no segment
+    /// could be dropped.
+    pub fn truncate_log(&mut self, upto: Index) -> Option<LogId> {
         // The chain hash of the entry before the first one must be known.
         let keep = self.segments.iter().rposition(|SegmentFile { header, .. }| {
             header.prev.index <= upto && header.prev_chain.is_some()
         });
-        let Some(keep @ 1..) = keep else { return Ok(None) };
+        let Some(keep @ 1..) = keep else { return None };
         let header = self.segments[keep].header;
         let chain = header.prev_chain.expect("looked for above");
         let gone: Vec<SegmentFile> = self.segments.drain(..keep).collect();
@@ -40,22 +41,30 @@ impl Log {
         }
         self.rules = self.rules.split_off(&header.prev.index.next());
         self.count_damaged();
-        self.remove(&gone)?;
-        Ok(Some(header.prev))
+        self.obsolete.extend(gone);
+        Some(header.prev)
     }
 
-    /// Removes segments durably, the oldest first. A crash then leaves no gap, so a gap always
-    /// means that a segment was lost.
-    fn remove(&self, gone: &[SegmentFile]) -> Result<(), StoreError> {
-        for segment in gone {
-            match self.disk.remove(&path_of(&self.options.dir, segment.header.sequence)) {
-                // Another process has deleted or replaced the segment.
-                Err(_) if self.disk.displaced().is_some() => {}
-                removed => removed?,
-            }
-            self.disk.sync_dir(&self.options.dir)?;
+    /// Whether a dropped segment still has its file.
+    #[must_use]
+    pub fn has_obsolete(&self) -> bool {
+        !self.obsolete.is_empty()
+    }
+
+    /// Durably removes the file of the oldest dropped segment. A crash then leaves no gap, so a gap
+    /// always means that a segment was lost. Dropping the returned map frees the disk space.
+    ///
+    /// # Errors
+    /// `Io`: the process must exit.
+    pub fn remove_obsolete(&mut self) -> Result<Option<Arc<AppendMap>>, StoreError> {
+        let Some(segment) = self.obsolete.pop_front() else { return Ok(None) };
+        match self.disk.remove(&path_of(&self.options.dir, segment.header.sequence)) {
+            // Another process has deleted or replaced the segment.
+            Err(_) if self.disk.displaced().is_some() => {}
+            removed => removed?,
         }
-        Ok(())
+        self.disk.sync_dir(&self.options.dir)?;
+        Ok(Some(segment.map))
     }
 
     /// Removes all entries and continues after `base`, up to which the database has a snapshot.
@@ -68,7 +77,7 @@ impl Log {
         self.staged = StagedEntries::default();
         self.rules.clear();
         self.seal()?;
-        let gone = std::mem::take(&mut self.segments);
+        self.obsolete.extend(self.segments.drain(..));
         *self.table_mut() = EntryTable { base, base_chain: chain, ..EntryTable::default() };
         self.written = base;
         self.mark_staged = false;
@@ -80,7 +89,8 @@ impl Log {
         self.synced = self.position();
         self.unproven = self.synced;
         self.proven = self.synced;
-        self.remove(&gone)
+        while self.remove_obsolete()?.is_some() {}
+        Ok(())
     }
 
     /// Records durably that a snapshot is about to replace the database.

@@ -232,7 +232,11 @@ impl Run {
                 for state in [&mut self.acked, &mut self.next] {
                     state.log.droppable = state.log.droppable.max(*upto);
                 }
-                self.log().truncate_log(Index(*upto))?;
+                self.log().truncate_log(Index(*upto));
+                // Further files stay while the log continues.
+                for _ in 0..2 {
+                    self.log().remove_obsolete()?;
+                }
             }
             Step::Install { index, term } => self.install(*index, *term)?,
             Step::Kill { first, term, size } => {

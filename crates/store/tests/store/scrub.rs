@@ -314,7 +314,8 @@ fn a_store_in_full_change_is_never_accused() {
                 }
                 5 if rng.below(4) == 0 => {
                     let upto = Index(rng.below(store.index + 1));
-                    store.log.truncate_log(upto).unwrap();
+                    store.log.truncate_log(upto);
+                    store.log.remove_obsolete().unwrap();
                 }
                 6 if store.index > store.log.first().0 && rng.below(4) == 0 => {
                     // A leader replaces the end of the log.

@@ -5,7 +5,9 @@
 //! | `node` | the long steps of the core, and what callers leave to it | callers have requests to serve |
 //! | `sync` | runs sync jobs, one at a time | a slow disk must not delay heartbeats |
 //! | `checkpoint` | runs checkpoint jobs | they take longer than a sync |
-//! | `compact` | makes spare segments, defragments the database, drops large objects | checkpoints must go on meanwhile, or memory would fill |
+//! | `spare` | makes spare segments, frees written pages | checkpoints must go on meanwhile, or memory would fill |
+//! | `compact` | defragments the database | it can take hours |
+//! | `unmap` | closes removed files | freeing the blocks of a large one takes seconds |
 //! | `scrub` | reads the disk for corruption | it takes hours |
 //! | `preload` | reads the database into the page cache at startup | the node serves meanwhile |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
@@ -144,7 +146,9 @@ pub(crate) fn start(
     let checkpoint_throttle = Arc::new(CheckpointThrottle::new(Arc::clone(&context.throttle)));
     let syncs = spawn_sync(&context)?;
     let checkpoints = spawn_checkpoint(&context, Arc::clone(&checkpoint_throttle))?;
-    let background = spawn_background(&context)?;
+    let spares = spawn_background("spare", &context)?;
+    let defrags = spawn_background("compact", &context)?;
+    let unmaps = spawn_background("unmap", &context)?;
     spawn("scrub", &context.fatal, move || {
         scrubber.run();
         Ok(())
@@ -165,7 +169,9 @@ pub(crate) fn start(
         syncs,
         checkpoints,
         checkpoint_throttle,
-        background,
+        spares,
+        defrags,
+        unmaps,
         hook: None,
         members: BTreeMap::new(),
         clock,
@@ -252,11 +258,14 @@ fn spawn_checkpoint(
     Ok(checkpoints)
 }
 
-/// Starts the thread for long work that no client waits for.
-fn spawn_background(context: &Context) -> Result<Worker<BackgroundJob>, StoreError> {
+/// Starts a thread for long work that no client waits for.
+fn spawn_background(
+    name: &'static str,
+    context: &Context,
+) -> Result<Worker<BackgroundJob>, StoreError> {
     let (background, jobs) = queue::<BackgroundJob>();
     let (inbox, throttle) = (context.inbox.clone(), Arc::clone(&context.throttle));
-    spawn("compact", &context.fatal, move || {
+    spawn(name, &context.fatal, move || {
         for job in jobs {
             match job {
                 BackgroundJob::Spare(job) => {
@@ -293,7 +302,9 @@ pub(crate) struct NodeLoop {
     syncs: Worker<SyncJob>,
     checkpoints: Worker<CheckpointJob>,
     checkpoint_throttle: Arc<CheckpointThrottle>,
-    background: Worker<BackgroundJob>,
+    spares: Worker<BackgroundJob>,
+    defrags: Worker<BackgroundJob>,
+    unmaps: Worker<BackgroundJob>,
     /// A hook that the node thread has yet to run.
     hook: Option<fn()>,
     /// The members that packets can go to, and their addresses.
@@ -491,7 +502,9 @@ impl NodeLoop {
                 Task::ThreadHook(hook) => {
                     drop(self.syncs.send(Work::ThreadHook(hook)));
                     drop(self.checkpoints.send(Work::ThreadHook(hook)));
-                    drop(self.background.send(Work::ThreadHook(hook)));
+                    for worker in [&self.spares, &self.defrags, &self.unmaps] {
+                        drop(worker.send(Work::ThreadHook(hook)));
+                    }
                     self.hook = Some(hook);
                 }
                 Task::Stop => stop = true,
@@ -544,7 +557,14 @@ impl NodeLoop {
         if let Some(scrub) = actions.scrub.take() {
             drop(self.context.scrubs.send(ScrubRequest::Read(Box::new(scrub))));
         }
-        let in_background = |job| drop(self.background.send(Work::Job(job)));
+        let in_background = |job| {
+            let worker = match job {
+                BackgroundJob::Spare(_) | BackgroundJob::Drop(Garbage::Pages(_)) => &self.spares,
+                BackgroundJob::Defrag(_) => &self.defrags,
+                BackgroundJob::Drop(Garbage::Db(_) | Garbage::Segment(_)) => &self.unmaps,
+            };
+            drop(worker.send(Work::Job(job)));
+        };
         if let Some(job) = actions.spare.take() {
             in_background(BackgroundJob::Spare(job));
         }
