@@ -122,7 +122,9 @@ impl From<StoreError> for Fatal {
     fn from(error: StoreError) -> Self {
         let of_io;
         let (exit, remedy) = match &error {
-            StoreError::Full { .. } => (Exit::Failure, "raise storage.quota"),
+            StoreError::Full { .. } => {
+                (Exit::Failure, "raise storage.map_max, or storage.quota if that is the limit")
+            }
             StoreError::Corrupt { file, .. } if file == FROM_LEADER => (Exit::Corrupt, ROLLED_BACK),
             StoreError::Corrupt { .. } => (
                 Exit::Corrupt,

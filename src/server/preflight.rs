@@ -10,7 +10,7 @@ use super::{audit, open_files};
 use crate::exit::{Exit, Fatal};
 use replica::node::bootstrap::{StartupAction, StartupError, startup_action};
 use replica::node::{check_cluster_id, peek};
-use settings::Config;
+use settings::{Config, Storage, show_size};
 use store::StoreError;
 
 /// Both the start and `--check-config` run this, so add new checks here.
@@ -32,7 +32,23 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     let identity = (backup.restore && lacks_identity).then(|| {
         "backup.identity names no file, so backup.restore cannot decrypt the archive".to_owned()
     });
-    Destination::warning(&backup.url).into_iter().chain(identity).collect()
+    Destination::warning(&backup.url)
+        .into_iter()
+        .chain(identity)
+        .chain(small_map(&config.storage))
+        .collect()
+}
+
+/// A backup, a snapshot or a defragmentation keeps the old pages of all keys while they change.
+fn small_map(storage: &Storage) -> Option<String> {
+    let needed = storage.quota.saturating_mul(2).saturating_add(storage.history_bytes);
+    (storage.map_max < needed).then(|| {
+        format!(
+            "storage.map_max is below twice storage.quota plus storage.history_bytes, and the node \
+             exits if its database reaches it; raise it to {}",
+            show_size(needed)
+        )
+    })
 }
 
 /// For `--check-config`: also finds the mistakes that the start only meets when it binds its ports

@@ -15,10 +15,10 @@ use raft::types::Index;
 use store::{Finding, Scrub, StoreError};
 
 impl<W> Core<W> {
-    /// Gives the scrubber the log and a pinned checkpoint to verify.
+    /// Gives the scrubber the log and the database to verify.
     pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) {
         self.health.scrubbed = self.db.generation();
-        actions.scrub = Some(Scrub::new(&self.log, self.db.pin()));
+        actions.scrub = Some(Scrub::new(&self.log, &self.db));
     }
 
     pub(super) fn handle_finding(&mut self, finding: &Finding) {

@@ -218,6 +218,7 @@ impl Db {
         self.written = written;
         self.writer = Some(writer);
         self.previous = Some(std::mem::replace(&mut self.durable, kept));
+        self.newest.set(&self.map, &self.durable);
         let kept = [Some(&self.durable), self.previous.as_ref()];
         let kept = kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap)).collect();
         self.space.keep(kept);

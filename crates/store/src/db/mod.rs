@@ -21,6 +21,7 @@ mod file_scan;
 pub(crate) mod frozen;
 mod layout;
 pub(crate) mod meta;
+pub(crate) mod newest;
 pub(crate) mod page;
 pub mod page_check;
 mod page_counts;
@@ -62,6 +63,7 @@ use allocator::{Allocator, Bitmap, PageTable};
 use checkpoint::{UnwrittenPages, WrittenSums};
 use frozen::Preserved;
 use meta::{BitmapRun, Meta, ROOTS, Root, SLOTS};
+use newest::NewestCheckpoint;
 use page::{OverflowRun, View};
 use patch::Patches;
 use pool::Pool;
@@ -193,6 +195,8 @@ pub struct Db {
     /// Replaced pages that no snapshot reads any more, but a defragmentation may.
     preserved: Preserved,
     pub(super) durable: DurableCheckpoint,
+    /// `durable`, for other threads.
+    newest: NewestCheckpoint,
     pub(super) previous: Option<DurableCheckpoint>,
     /// Where the bitmap of the last checkpoint is on disk. The next checkpoint frees these pages.
     pub(super) bitmap: BitmapRun,
@@ -621,6 +625,7 @@ impl Db {
             identity,
             published,
             current,
+            newest: NewestCheckpoint::new(&map, &durable),
             map,
             space,
             writer: Some(writer),

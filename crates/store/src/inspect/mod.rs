@@ -9,6 +9,7 @@ mod db;
 mod log;
 pub mod readonly;
 pub(crate) mod scrub;
+mod scrub_db;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -6,9 +6,7 @@
 //! may be corrupt too.
 //!
 //! It reads `hard.state`, and the headers, batches and frames of all segments of the log, up to the
-//! durable position. Of the database it reads the last durable checkpoint, which it pins. Every page
-//! is compared with the checksum in its parent: after a lost write the disk has an old page, whose
-//! own checksum matches.
+//! segment that was open when the pass began. Then it reads the database (`scrub_db.rs`).
 //!
 //! It repairs nothing.
 
@@ -17,11 +15,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::scrub_db::DbScrub;
 use crate::checksum::crc32c_append;
-use crate::db::meta::Meta;
-use crate::db::page::{Child, Kind, OverflowRun, View};
-use crate::db::snapshot::PinnedCheckpoint;
-use crate::db::tree::{HEIGHT_MAX, key_run, value_run};
+use crate::db::Db;
 use crate::disk::Region;
 use crate::disk::map::{AppendMap, PAGE};
 use crate::error::StoreError;
@@ -142,34 +138,11 @@ pub struct Scrub {
     log: LogReader,
     /// The next segment; `None`: the log is finished.
     number: Option<u32>,
+    /// The last segment to read. The log may grow faster than the pass reads it.
+    last_number: u32,
     segment: Option<ScrubbedSegment>,
-    checkpoint: Option<PinnedCheckpoint>,
-    todo: Vec<PendingRead>,
+    db: DbScrub,
     done: ScrubProgress,
-}
-
-/// A part of the checkpoint that has yet to be read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum PendingRead {
-    Meta,
-    Page {
-        page: u64,
-        crc: u32,
-        level: u16,
-    },
-    /// Whole pages; the first `len` bytes have this checksum.
-    Overflow(OverflowRun),
-}
-
-/// Reads bytes of the database file from an offset on.
-pub(crate) type ReadFile<'r> = &'r mut dyn FnMut(u64, &mut [u8]) -> Result<(), StoreError>;
-
-impl PendingRead {
-    /// The roots of all trees.
-    pub(crate) fn roots(meta: &Meta) -> impl Iterator<Item = Self> {
-        let roots = meta.roots.iter().filter(|root| root.page != 0);
-        roots.map(|root| Self::Page { page: root.page, crc: root.crc, level: root.height })
-    }
 }
 
 /// The position in a segment.
@@ -209,7 +182,7 @@ fn find_corrupt_slot(region: &dyn Region) -> Result<Option<u64>, StoreError> {
 }
 
 /// Does the file end before these bytes?
-fn is_lost(error: &StoreError) -> bool {
+pub(super) fn is_lost(error: &StoreError) -> bool {
     match error {
         StoreError::Io { source, .. } => source.kind() == io::ErrorKind::UnexpectedEof,
         StoreError::Full { .. }
@@ -227,20 +200,20 @@ fn is_lost(error: &StoreError) -> bool {
 }
 
 impl Scrub {
-    /// A new pass over a log and a checkpoint.
+    /// A new pass over a log and a database.
     #[must_use]
-    pub fn new(log: &Log, checkpoint: Option<PinnedCheckpoint>) -> Self {
-        let mut todo = Vec::new();
-        if let Some(PinnedCheckpoint { meta, .. }) = &checkpoint {
-            todo.extend(PendingRead::roots(meta));
-            let (run, bytes) = (meta.bitmap, meta.bitmap.pages.saturating_mul(PAGE as u64));
-            let len = usize::try_from(bytes).unwrap_or(usize::MAX);
-            todo.push(PendingRead::Overflow(OverflowRun { page: run.page, len, crc: run.crc }));
-            todo.push(PendingRead::Meta);
+    pub fn new(log: &Log, db: &Db) -> Self {
+        let reader = log.reader();
+        let (last_number, _) = reader.lock().durable;
+        Self {
+            hard_state: Some(log.hard_state_file()),
+            log: reader,
+            number: Some(0),
+            last_number,
+            segment: None,
+            db: DbScrub::new(db.newest_checkpoint()),
+            done: ScrubProgress::default(),
         }
-        let (number, done) = (Some(0), ScrubProgress::default());
-        let hard_state = Some(log.hard_state_file());
-        Self { hard_state, log: log.reader(), number, segment: None, checkpoint, todo, done }
     }
 
     /// Reads about `budget` bytes, or less if nothing is left.
@@ -254,11 +227,8 @@ impl Scrub {
                 self.done.findings.extend(found.map(|offset| Finding::HardState { file, offset }));
             } else if self.number.is_some() {
                 self.log_step()?;
-            } else if let Some(todo) = self.todo.pop() {
-                self.db_step(todo)?;
             } else {
-                self.checkpoint = None;
-                self.done.done = true;
+                self.db.step(budget, &mut self.done)?;
             }
         }
         let progress = ScrubProgress { done: self.done.done, ..ScrubProgress::default() };
@@ -299,7 +269,7 @@ impl Scrub {
 
     fn open_segment(&mut self) -> Result<(), StoreError> {
         let found = self.number.and_then(|number| self.log.lock().durable_from(number));
-        let Some((number, map, durable)) = found else {
+        let Some((number, map, durable)) = found.filter(|it| it.0 <= self.last_number) else {
             self.number = None;
             return Ok(());
         };
@@ -356,110 +326,6 @@ impl Scrub {
             self.done.findings.push(Finding::Log { file, offset: 0, first, last });
         }
     }
-
-    fn db_step(&mut self, todo: PendingRead) -> Result<(), StoreError> {
-        let Some(pinned) = &self.checkpoint else { return Ok(()) };
-        let file = pinned.map.name().to_owned();
-        // Reads a second time before it reports damage, because a single transfer may fail.
-        for _ in 0..2 {
-            let done = &mut self.done;
-            let mut read = |at, into: &mut [u8]| {
-                done.cached |= !pinned.map.read_disk(at, into)?;
-                done.db_bytes += into.len() as u64;
-                Ok(())
-            };
-            let whole = match todo {
-                PendingRead::Meta => meta_is_whole(pinned, done),
-                PendingRead::Overflow(run) => run_is_whole(&run, &mut read),
-                PendingRead::Page { page, crc, level } => {
-                    page_below((page, crc, level), &mut self.todo, &mut read)
-                }
-            };
-            match whole {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(error) if is_lost(&error) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.done.findings.push(match todo {
-            PendingRead::Meta => Finding::Meta { file, slot: pinned.meta.slot() },
-            PendingRead::Page { page, .. } => Finding::Db { file, page, pages: 1 },
-            PendingRead::Overflow(run) => Finding::Db { file, page: run.page, pages: run.pages() },
-        });
-        Ok(())
-    }
-}
-
-/// Is the meta page intact, or replaced by that of a later checkpoint?
-fn meta_is_whole(pinned: &PinnedCheckpoint, done: &mut ScrubProgress) -> Result<bool, StoreError> {
-    let mut bytes = [0; PAGE];
-    let at = pinned.meta.slot() * PAGE as u64;
-    done.db_bytes += PAGE as u64;
-    let read = pinned.map.read_disk(at, &mut bytes);
-    let good = |bytes: &[u8]| Meta::decode(bytes).filter(|meta| meta.seq >= pinned.meta.seq);
-    match read {
-        Ok(direct) => done.cached |= !direct,
-        Err(error) if is_lost(&error) => return Ok(false),
-        Err(error) => return Err(error),
-    }
-    if good(&bytes).is_some_and(|meta| meta.seq > pinned.meta.seq || meta == pinned.meta) {
-        return Ok(true);
-    }
-    // A later checkpoint may be writing the page right now. A write changes the cache before it
-    // changes the disk. So if the cache still has the old page, no write was in progress and the
-    // disk is corrupt.
-    pinned.map.read_at(at, &mut bytes)?;
-    Ok(good(&bytes).is_some_and(|meta| meta.seq > pinned.meta.seq))
-}
-
-/// Verifies consecutive pages against their checksum.
-pub(crate) fn run_is_whole(run: &OverflowRun, read: ReadFile<'_>) -> Result<bool, StoreError> {
-    let mut bytes = vec![0; run.len.min(WINDOW)];
-    let Some(start) = run.page.checked_mul(PAGE as u64) else { return Ok(false) };
-    let (mut crc, mut at) = (0, 0);
-    while at < run.len {
-        let part = bytes.get_mut(..(run.len - at).min(WINDOW)).unwrap_or_default();
-        let Some(from) = start.checked_add(at as u64) else { return Ok(false) };
-        read(from, part)?;
-        crc = crc32c_append(crc, part);
-        at += part.len();
-    }
-    Ok(crc == run.crc)
-}
-
-/// Verifies a page against the checksum in its parent, and queues the pages that it references.
-pub(crate) fn page_below(
-    (page, crc, level): (u64, u32, u16),
-    todo: &mut Vec<PendingRead>,
-    read: ReadFile<'_>,
-) -> Result<bool, StoreError> {
-    let mut bytes = [0; PAGE];
-    let Some(at) = page.checked_mul(PAGE as u64) else { return Ok(false) };
-    read(at, &mut bytes)?;
-    let (view, kind) = (View::new(&bytes), if level == 1 { Kind::Leaf } else { Kind::Branch });
-    if view.stored_crc() != Some(crc) || !view.is_intact(page, 0) || view.kind() != Some(kind) {
-        return Ok(false);
-    }
-    if level == 0 || level > HEIGHT_MAX {
-        return Ok(false);
-    }
-    let before = todo.len();
-    for index in 0..view.count() {
-        let Some(cell) = view.cell(index, kind) else {
-            todo.truncate(before);
-            return Ok(false);
-        };
-        todo.extend(
-            [key_run(&cell), value_run(&cell)].into_iter().flatten().map(PendingRead::Overflow),
-        );
-        if kind == Kind::Branch {
-            let level = level.saturating_sub(1);
-            let Child { page, crc, .. } = cell.child;
-            todo.push(PendingRead::Page { page, crc, level });
-        }
-    }
-    Ok(true)
 }
 
 /// What was found next in a segment.

@@ -92,7 +92,7 @@ impl Store {
     }
 
     fn scrub(&mut self) -> Scrub {
-        Scrub::new(&self.log, self.db.pin())
+        Scrub::new(&self.log, &self.db)
     }
 
     fn findings(&mut self) -> Vec<Finding> {
@@ -338,6 +338,54 @@ fn a_store_in_full_change_is_never_accused() {
     }
 }
 
+/// Between two steps, more is appended to the log and the history than a step reads, and every value
+/// is replaced. The corrupt one moves to the history before the pass reaches its key.
+#[test]
+fn a_pass_under_faster_writes_ends_pins_nothing_and_follows_a_moved_value() {
+    for key_len in [1, 2000] {
+        let (mut store, mut rng) = filled(7);
+        let key = |number: u8| [vec![b'a'; key_len], vec![number]].concat();
+        let mut overwrite = |store: &mut Store, round: u32| {
+            store.append(60, &mut rng);
+            let mut txn = store.db.begin();
+            for number in 1..40 {
+                txn.put(Tree::Kv, &key(number), &[number; 2 * PAGE]).unwrap();
+                txn.put(Tree::History, format!("{round:04}{number:02}").as_bytes(), &[0; 500])
+                    .unwrap();
+            }
+            if round > 0 {
+                txn.delete_oldest_events(39).unwrap();
+            }
+            txn.commit().unwrap();
+            store.checkpoint();
+        };
+        let needle = b"a needle".repeat(PAGE / 4);
+        let mut txn = store.db.begin();
+        txn.put(Tree::Kv, &key(0), &needle).unwrap();
+        txn.commit().unwrap();
+        (0..6).for_each(|round| overwrite(&mut store, round));
+        let page = on_disk(&store, &db_path()).chunks(PAGE).position(|it| *it == needle[..PAGE]);
+        let page = page.unwrap() as u64;
+        store.sim.rot(&db_path(), page * PAGE as u64, 0);
+
+        let (size, mut scrub, mut findings) = (store.db.size_bytes(), store.scrub(), Vec::new());
+        let is_finished = (6..300).any(|round| {
+            let progress = scrub.step(10_000).unwrap();
+            findings.extend(progress.findings);
+            if progress.db_bytes > 0 {
+                let mut txn = store.db.begin();
+                txn.move_value((Tree::Kv, &key(0)), (Tree::Replaced, b"old"), None).unwrap();
+                txn.commit().unwrap();
+            }
+            overwrite(&mut store, round);
+            progress.done
+        });
+        assert!(is_finished);
+        assert_eq!(findings, [Finding::Db { file: "/db".into(), page, pages: 2 }]);
+        assert!(store.db.size_bytes() < size + 39 * 2 * PAGE as u64, "no old values were kept");
+    }
+}
+
 #[test]
 fn a_store_that_lost_power_is_not_accused() {
     for seed in 0..50 {
@@ -380,11 +428,11 @@ fn the_first_missing_slot_of_a_truncated_hard_state_is_reported() {
     let path = options.dir.join("hard.state");
     let disk = Arc::new(LinuxDisk::new(None));
     let (log, _) = Log::open(disk, options, NodeId(1), || IDENTITY).unwrap();
-    let (_, mut db) = open(&SimDisk::new(1));
+    let (_, db) = open(&SimDisk::new(1));
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
     for (len, offset) in [(3 * 4096 + 100, 3 * 4096), (4096, 4096), (0, 0)] {
         file.set_len(len).unwrap();
-        let findings = finish(&mut Scrub::new(&log, db.pin()));
+        let findings = finish(&mut Scrub::new(&log, &db));
         assert_eq!(findings, [Finding::HardState { file: path.display().to_string(), offset }]);
     }
 }
