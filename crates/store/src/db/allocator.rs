@@ -157,6 +157,15 @@ pub(crate) struct Allocator {
     step: u64,
     /// Holes of fewer pages are skipped. See [`EXTENT_MIN`].
     extent_min: u64,
+    /// Without it, a growing file would be searched completely before each step.
+    failed: Option<FailedSearch>,
+}
+
+/// No hole of `pages` pages lies below `end`. It is forgotten when pages become free.
+#[derive(Clone, Copy, Debug)]
+struct FailedSearch {
+    pages: u64,
+    end: u64,
 }
 
 impl Allocator {
@@ -178,6 +187,7 @@ impl Allocator {
             capacity,
             step,
             extent_min: 1,
+            failed: None,
         }
     }
 
@@ -243,6 +253,7 @@ impl Allocator {
                 self.pinned.push(Arc::downgrade(&old));
             }
         }
+        self.failed = None;
         self.pinned.retain(|old| old.strong_count() > 0);
     }
 
@@ -287,9 +298,11 @@ impl Allocator {
     fn next_fit(&mut self, pages: u64) -> Option<u64> {
         let continues = self.find(self.next, self.limit.min(self.next + pages), pages);
         let least = pages.max(self.extent_min);
+        let failed = self.failed.filter(|it| it.pages <= least);
+        let start = failed.map_or(0, |it| it.end.saturating_sub(least));
         let found = continues
-            .or_else(|| self.find(self.next, self.limit, least))
-            .or_else(|| self.find(0, self.limit.min(self.next + least), least));
+            .or_else(|| self.find(self.next.max(start), self.limit, least))
+            .or_else(|| self.find(start, self.limit.min(self.next + least), least));
         if found.is_none() && least > pages && !self.may_grow_for_extents() {
             self.extent_min -= 1;
             return self.next_fit(pages);
@@ -300,8 +313,11 @@ impl Allocator {
                 let first = self.limit;
                 let limit = (first + pages).next_multiple_of(self.step).min(self.capacity);
                 if first + pages > limit {
-                    return None;
+                    // A pinned checkpoint may have been dropped since the failed search.
+                    self.failed.take()?;
+                    return self.next_fit(pages);
                 }
+                self.failed = failed.or(Some(FailedSearch { pages: least, end: self.limit }));
                 self.limit = limit;
                 first
             }
@@ -341,6 +357,17 @@ impl Allocator {
 
     /// Frees pages that were never published.
     pub(crate) fn untake(&mut self, page: u64, pages: u64) {
+        self.clear_live(page, pages);
+        self.note_free(page);
+    }
+
+    fn note_free(&mut self, page: u64) {
+        if self.failed.is_some_and(|it| page < it.end) && self.is_free(page) {
+            self.failed = None;
+        }
+    }
+
+    fn clear_live(&mut self, page: u64, pages: u64) {
         for page in page..page + pages {
             assert!(self.live.clear(page), "page {page} was taken");
         }
@@ -350,7 +377,7 @@ impl Allocator {
     /// Frees pages that snapshots may still read. They can be allocated again after
     /// [`Allocator::free`].
     pub(crate) fn retire(&mut self, page: u64, pages: u64) {
-        self.untake(page, pages);
+        self.clear_live(page, pages);
         for page in page..page + pages {
             self.busy_pages += u64::from(self.busy.set(page));
         }
@@ -362,6 +389,8 @@ impl Allocator {
         }
         if pages == 1 && self.recent.len() < RECENT_MAX && self.is_free(page) {
             self.recent.push(page);
+        } else {
+            self.note_free(page);
         }
     }
 }
@@ -381,6 +410,19 @@ mod tests {
             space.skip_holes(skips_holes);
             assert_eq!(space.allocate(1), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_failed_search_is_repeated_only_after_pages_are_freed_or_when_the_map_is_full() {
+        let mut space = Allocator::new(Bitmap::default(), 8, 32, 8);
+        assert_eq!([space.allocate(8), space.allocate(8)], [Some(0), Some(8)]);
+        // Only a search can find this hole.
+        space.clear_live(0, 8);
+        assert_eq!(space.allocate(8), Some(16));
+        space.keep(Vec::new());
+        assert_eq!([space.allocate(8), space.allocate(8)], [Some(0), Some(24)]);
+        space.clear_live(0, 8);
+        assert_eq!([space.allocate(8), space.allocate(8)], [Some(0), None]);
     }
 
     #[test]

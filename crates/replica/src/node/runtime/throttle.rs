@@ -23,6 +23,8 @@ const BATCHES: u64 = 64;
 const SYNC_EVERY_MIN: u64 = SYNC_EVERY / 4;
 /// Bytes between the syncs of a late checkpoint, when throughput matters more than latency.
 const SYNC_EVERY_LATE: u64 = 8 * SYNC_EVERY;
+/// Bytes between the syncs of a received snapshot. It bounds the dirty pages in the page cache.
+const SYNC_EVERY_RECEIVED: u64 = 8 << 20;
 /// Maximum pause between the writes of a background job.
 const REST_MAX: Duration = Duration::from_millis(100);
 /// How often a writer tries again when the disk is full.
@@ -340,20 +342,16 @@ impl Throttle for CheckpointThrottle {
     }
 }
 
-/// Throttles the writing of a received snapshot. This node's log is idle meanwhile, but other
-/// processes may share the disk, and a snapshot is less urgent than a write. On a full disk the
-/// transfer fails immediately and the sender retries.
+/// Paces the syncs of a received snapshot. It never rests, because this node serves nobody meanwhile.
+/// On a full disk the transfer fails immediately and the sender retries.
 #[derive(Debug)]
 pub(crate) struct ReceiveThrottle(pub(crate) Arc<DiskThrottle>);
 
 impl Throttle for ReceiveThrottle {
-    fn rest(&self, took: Duration) {
-        self.0.sleep(took.min(REST_MAX));
-    }
+    fn rest(&self, _: Duration) {}
 
-    /// More frequent syncs would delay this replica's recovery.
     fn sync_every(&self) -> u64 {
-        SYNC_EVERY
+        SYNC_EVERY_RECEIVED
     }
 
     fn is_ending(&self) -> bool {
