@@ -26,6 +26,7 @@ import tempfile
 import time
 
 import results
+from cold import cold
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
 from fleet import EVENTS, FLEETS, fleet
@@ -48,7 +49,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large": large, "imports": imports, "space": space,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
-         "writes": writes, "neighbour": neighbour, "fleet": fleet}
+         "writes": writes, "neighbour": neighbour, "fleet": fleet, "cold": cold}
 
 
 class Setup:
@@ -68,6 +69,7 @@ class Setup:
         self.fleets, self.events = arguments.fleets.split(","), arguments.events.split(",")
         self.processes = [int(size) for size in (arguments.processes or ("300" if quick else "3000,4500")).split(",")]
         self.cpu_percent = arguments.cpu_percent
+        self.gigabytes = arguments.gigabytes or (0.2 if quick else 2)
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -145,6 +147,7 @@ def main():
     parser.add_argument("--seconds", type=int, help="of one measure")
     parser.add_argument("--keys", type=int, help="stored keys of the gRPC parts except large and imports, and of writes")
     parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large, imports and space")
+    parser.add_argument("--gigabytes", type=float, help="the size of the store of cold: 2")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--processes", help="the sizes of fleet: 3000,4500")
@@ -186,7 +189,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
-    over_grpc = {"headline", "shared", "plaintext", "large", "imports", "space", "grpc", "objects", "neighbour"}
+    over_grpc = {"headline", "shared", "plaintext", "large", "imports", "space", "grpc", "objects", "neighbour", "cold"}
     setup.grpc = built("grpc", arguments.grpc) if over_grpc & set(parts) else None
     setup.fleet = built("fleet", arguments.fleet) if "fleet" in parts else None
     # Also then nothing is left running.
