@@ -19,8 +19,7 @@ pub(crate) const PUBLIC_KEY: &str =
     "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
 
 /// Nodes drop their log as early as they may.
-const SHORT_LOG: &str =
-    "[storage]\nsegment = '64KiB'\nlog_retain = '64KiB'\ncheckpoint_log = '64KiB'";
+const SHORT_LOG: &str = "[storage]\nsegment = '64KiB'\nlog_retain = '0B'\ncheckpoint_log = '64KiB'";
 
 pub(crate) struct Fixture {
     pub(crate) cluster: Cluster,

@@ -137,7 +137,8 @@ fn all_killed_at_once_hold_everything_acknowledged() {
 
 #[test]
 fn a_node_whose_log_is_gone_is_caught_up_by_a_snapshot() {
-    let mut cluster = Cluster::start(3, TINY_LOG);
+    let tuning = TINY_LOG.replace("log_retain = \"256KiB\"", "log_retain = \"0B\"");
+    let mut cluster = Cluster::start(3, &tuning);
     let (leader, _) = cluster.leader_after(0);
     let down = (leader + 1) % 3;
     let mut client = cluster.nodes[leader].client();

@@ -10,17 +10,17 @@ use rustix::process::Signal;
 
 use crate::database_disk::Mounted;
 use crate::skip::require;
-use crate::support::process::{Client, Cluster, Node, free_port, stays, wait};
+use crate::support::process::{Client, Cluster, Node, free_port, metric, stays, wait};
 use crate::support::programs::isolated;
 use crate::support::timing::{no_pauses, quick_elections};
 
-/// Files so small that the log is soon compacted away.
+/// Files so small that the log is soon compacted away, even while a member is absent.
 const TINY_LOG: &str = r#"
 [storage]
 segment = "4MiB"
 checkpoint_log = "4MiB"
 checkpoint_interval = "200ms"
-log_retain = "4MiB"
+log_retain = "0B"
 "#;
 
 /// Writes so many values of a mebibyte.
@@ -192,4 +192,22 @@ fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
     second.wait_ready();
     let reply = second.client().get("/v1/keys/big59?consistency=stale").expect("an answer");
     assert_eq!(reply.body.len(), 1 << 20);
+}
+
+#[test]
+fn a_restarted_member_catches_up_from_a_log_that_is_longer_than_log_retain() {
+    let files = "[storage]\nsegment = '256KiB'\ncheckpoint_log = '256KiB'\nlog_retain = '256KiB'\n\
+                 [limits]\nconnections = 100\n";
+    let mut cluster = Cluster::start(3, files);
+    write_mebibytes(&mut cluster.nodes[0].client(), 16);
+    for absent in 0..3 {
+        cluster.settle();
+        cluster.nodes[absent].stop();
+        let (leader, _) = cluster.leader_after(0);
+        write_mebibytes(&mut cluster.nodes[leader].client(), 6);
+        cluster.nodes[absent].start();
+        cluster.settle();
+        let snapshots = metric(cluster.nodes[absent].addr, "mmapd_raft_snapshots_received_total");
+        assert_eq!(snapshots, Some(0.0), "node {}", absent + 1);
+    }
 }

@@ -34,7 +34,7 @@ value = "64KiB"
 segment = "256KiB"
 checkpoint_log = "512KiB"
 checkpoint_interval = "500ms"
-log_retain = "256KiB"
+log_retain = "0B"
 "#;
 
 fn env_or(name: &str, default: u64) -> u64 {

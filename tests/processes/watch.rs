@@ -304,7 +304,7 @@ fn who_takes_nothing_is_cut_off() {
 #[test]
 fn watch_has_no_gap_after_a_snapshot() {
     let small = "[storage]\nsegment = \"256KiB\"\ncheckpoint_log = \"256KiB\"\n\
-        checkpoint_interval = \"200ms\"\nlog_retain = \"256KiB\"\n\
+        checkpoint_interval = \"200ms\"\nlog_retain = \"0B\"\n\
         [raft]\nmax_batch = \"64KiB\"\nmax_inflight_bytes = \"128KiB\"\n";
     let cluster = Cluster::start(3, small);
     let (leader, _) = cluster.leader_after(0);

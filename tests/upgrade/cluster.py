@@ -18,8 +18,8 @@ PATIENCE = 120
 SITE = """
 [storage]
 segment = "256KiB"
-checkpoint_log = "1MiB"
-log_retain = "2MiB"
+checkpoint_log = "2MiB"
+log_retain = "0B"
 auto_compaction = false
 
 [watch]
