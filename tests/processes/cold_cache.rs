@@ -2,7 +2,15 @@
 
 use std::fs;
 
-use crate::support::process::{Client, Cluster, wait};
+use etcd::messages::{
+    HashKVRequest, HashKVResponse, RangeResponse, SnapshotRequest, SnapshotResponse,
+};
+use rustix::fs::{Advice, fadvise};
+use serde_json::json;
+
+use crate::skip::require;
+use crate::support::etcd::{Http2, gateway};
+use crate::support::process::{Client, Cluster, Node, metric, wait};
 use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
@@ -14,6 +22,120 @@ int madvise(void *start, size_t len, int advice) {
     if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
     return syscall(SYS_madvise, start, len, advice);
 }"#;
+
+const KEYS: usize = 600;
+const VALUE: usize = 40_000;
+
+fn stop_with_checkpoint(node: &mut Node) {
+    // A backup forces a checkpoint. Replaying the log would put the pages in memory.
+    assert_eq!(node.client().get("/v1/backup").expect("a response").status, 200);
+    node.stop();
+}
+
+/// The disk is slow while the file `slow` exists.
+fn restart_on_slow_disk(node: &mut Node) {
+    stop_with_checkpoint(node);
+    fs::write(node.dir.join("slow.c"), SLOW_DISK).expect("a file");
+    let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
+    assert!(
+        isolated("cc").args(arguments).current_dir(&node.dir).status().expect("cc runs").success()
+    );
+    node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
+    node.start();
+}
+
+/// Returns the last revision.
+fn write_values(node: &Node, numbers: impl Iterator<Item = usize>) -> u64 {
+    let (mut client, value) = (node.client(), "v".repeat(VALUE));
+    numbers.map(|number| client.write(&format!("{number:04}"), &value)).fold(0, u64::max)
+}
+
+/// A counter of `/proc/PID/io`.
+fn io_counter(node: &Node, name: &str) -> Option<u64> {
+    let io = fs::read_to_string(format!("/proc/{}/io", node.pid())).ok()?;
+    io.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
+}
+
+#[test]
+fn reads_overwrites_and_compactions_read_little_more_than_their_values() {
+    const COUNT: usize = KEYS / 10;
+    let mut cluster = Cluster::start(1, "[limits]\nmemory = '160MiB'\n");
+    let node = &mut cluster.nodes[0];
+    let every_tenth = |first| (first..KEYS).step_by(10);
+    write_values(node, 0..KEYS);
+    let revision = write_values(node, every_tenth(0));
+    stop_with_checkpoint(node);
+    let file = fs::File::options().write(true).open(node.dir.join("db.mmapd")).unwrap();
+    // This is too large to be preloaded.
+    file.set_len(128 << 20).unwrap();
+    fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+    node.start();
+    let node = &*node;
+    let has_disk = io_counter(node, "read_bytes").filter(|bytes| *bytes > 0);
+    if require("disk", has_disk.ok_or("the temporary directory is not on a disk".into())).is_none()
+    {
+        return;
+    }
+
+    let assert_reads = |what: &str, by: &str, work: &dyn Fn()| {
+        let misses = || metric(node.addr, &format!("mmapd_mmap_cache_misses_total{{by=\"{by}\"}}"));
+        let before = (misses(), io_counter(node, "read_bytes").unwrap());
+        work();
+        let bytes = io_counter(node, "read_bytes").unwrap() - before.1;
+        assert!(misses() > before.0, "{what} did not wait for a reader");
+        assert!(bytes <= (2 * COUNT * VALUE) as u64, "{what} read {bytes} bytes");
+    };
+    // A device's readahead window may have megabytes. These fault in the pages that are not predicted.
+    node.client().write("warm-up", "");
+    write_values(node, 9..10);
+    assert_reads("REST", "read", &|| {
+        for number in every_tenth(1) {
+            assert_eq!(node.client().read(&format!("{number:04}")).unwrap().body.len(), VALUE);
+        }
+    });
+    assert_reads("gRPC", "read", &|| {
+        let connection = Http2::to(node.addr);
+        let range = |number| connection.begin_range(json!({"key": format!("{number:04}")}));
+        for mut call in every_tenth(2).map(range).collect::<Vec<_>>() {
+            assert_eq!(call.next::<RangeResponse>().unwrap().kvs[0].value.len(), VALUE);
+        }
+    });
+    assert_reads("overwrites", "entry", &|| assert!(write_values(node, every_tenth(3)) > revision));
+    assert_reads("Compact", "entry", &|| {
+        gateway(node.addr, "kv/compaction", json!({"revision": revision, "physical": true}))
+            .unwrap();
+    });
+}
+
+#[test]
+fn only_the_clients_deadline_ends_a_snapshot_or_a_hash_of_all_keys() {
+    no_pauses();
+    let mut cluster = Cluster::start(1, "");
+    let node = &mut cluster.nodes[0];
+    // Reading these takes at least four seconds.
+    write_values(node, 0..200);
+    let hash = |connection: &Http2| {
+        let response =
+            connection.call::<HashKVResponse>("Maintenance/HashKV", &HashKVRequest::default());
+        response.map(|it| it.hash)
+    };
+    let expected = hash(&Http2::to(node.addr)).unwrap();
+    node.env
+        .extend(["MAX", "REQUEST"].map(|it| (format!("MMAPD_LIMITS__{it}_TIMEOUT"), "2s".into())));
+    fs::write(node.dir.join("slow"), "").unwrap();
+    restart_on_slow_disk(node);
+    let mut impatient = Http2::to(node.addr);
+    impatient.headers.push(("grpc-timeout", "200m".into()));
+    assert!(hash(&impatient).is_err());
+    assert_eq!(hash(&Http2::to(node.addr)), Ok(expected));
+
+    node.stop();
+    node.start();
+    let connection = Http2::to(node.addr);
+    let mut snapshot =
+        connection.begin("Maintenance/Snapshot", &SnapshotRequest::default()).unwrap();
+    assert!(snapshot.next::<SnapshotResponse>().unwrap().remaining_bytes > 200 * VALUE as u64);
+}
 
 #[test]
 fn a_leader_keeps_leading_while_it_waits_for_pages() {
@@ -30,14 +152,7 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
         client.ask("POST", "/v1/batch", &[], lines.join("\n").as_bytes()).unwrap().status,
         200
     );
-    // A backup forces a checkpoint. Replaying the log would put the pages in memory.
-    assert_eq!(client.get("/v1/backup").unwrap().status, 200);
-    node.stop();
-    fs::write(node.dir.join("slow.c"), SLOW_DISK).unwrap();
-    let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
-    assert!(isolated("cc").args(arguments).current_dir(&node.dir).status().unwrap().success());
-    node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
-    node.start();
+    restart_on_slow_disk(node);
     let node = &cluster.nodes[0];
     let leader = wait("node 1 leads", || {
         node.client().ask("POST", "/v1/cluster/leader", &[], br#"{"to":1}"#).ok()?;
@@ -72,8 +187,7 @@ fn the_database_is_preloaded_only_if_it_fits_in_memory() {
         node.start();
         wait(&format!("the file is read: {fits}"), || {
             let is_over = node.thread_time("preload").is_none();
-            let io = fs::read_to_string(format!("/proc/{}/io", node.pid())).ok()?;
-            let read: u64 = io.lines().find_map(|it| it.strip_prefix("rchar: ")?.parse().ok())?;
+            let read = io_counter(node, "rchar")?;
             (is_over && (read >= SIZE) == fits).then_some(())
         });
     }

@@ -128,6 +128,7 @@ impl Alone {
             active_ticks: 80,
             absent_ticks: 1_000,
             log_max_bytes: 0,
+            page_readers: 32,
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: 16 << 10,
@@ -165,6 +166,10 @@ impl Alone {
                 self.core.step(&mut work)?;
             }
             self.answers.extend(std::mem::take(&mut work.answers));
+            for job in work.page_jobs {
+                events.push(Event::PagesRead(job.purpose));
+                job.run();
+            }
             if let Some(job) = work.spare {
                 events.push(Event::SpareMade(job.run(&Unthrottled)?));
             }

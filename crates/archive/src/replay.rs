@@ -156,9 +156,14 @@ impl<'a> Replay<'a> {
         let mut applied = 0;
         let mut txn = self.db.begin();
         let is_enough = |work| work >= steps;
-        state::apply_some(&mut txn, entries, &Limits::PRODUCTION, is_enough, |_, _, _| {
-            applied += 1
-        })?;
+        state::apply_some(
+            &mut txn,
+            entries,
+            &Limits::PRODUCTION,
+            |_, _, _| true,
+            is_enough,
+            |_, _, _| applied += 1,
+        )?;
         txn.commit()?;
         check_rules(self.db.state().rules)?;
         Ok(applied)

@@ -1,5 +1,6 @@
 //! The inputs and outputs of [`super::core::Core`]: events and actions.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
+use super::core::page_reads::{PageJob, PagesFor};
 use super::membership::{MemberChange, MembershipError, TransferError};
 use crate::write::WriteResult;
 use raft::message::SnapshotMeta;
@@ -55,6 +57,8 @@ pub enum Event<W> {
     Defragment(W),
     /// A [`DefragJob`] is done.
     Defragmented(DefragDone),
+    /// A [`PageJob`] has ended, with or without success.
+    PagesRead(PagesFor),
     /// The transport lost messages to this peer.
     Unreachable(NodeId),
     /// This peer led, and its address refuses connections now.
@@ -179,6 +183,8 @@ pub struct Actions<W> {
     /// A job to run. Each finding comes back as [`Event::Damaged`], and its end as
     /// [`Event::Scrubbed`].
     pub scrub: Option<Scrub>,
+    /// Jobs to run concurrently. The end of each comes back as [`Event::PagesRead`].
+    pub page_jobs: VecDeque<PageJob>,
     pub garbage: Vec<Garbage>,
     /// Answers to send to waiting clients.
     pub answers: Vec<(W, Answer)>,
@@ -237,6 +243,7 @@ impl<W> Default for Actions<W> {
             spare: None,
             defrag: None,
             scrub: None,
+            page_jobs: VecDeque::new(),
             garbage: Vec::new(),
             answers: Vec::new(),
             snapshots: Vec::new(),

@@ -42,6 +42,8 @@ pub(super) struct Call {
     pub(super) timeout: Duration,
     /// How long work on this node may take.
     pub(super) local_timeout: Duration,
+    /// The client's own timeout, which no setting shortens.
+    pub(super) client_timeout: Duration,
     /// The client would rather try another node than wait for an election.
     requires_leader: bool,
     /// See [`Unanswered::read_index`].
@@ -87,7 +89,8 @@ impl Call {
                 || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
             parse_timeout(value).ok_or_else(wrong)
         });
-        let local_timeout = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
+        let client_timeout = given.transpose()?.unwrap_or(Duration::MAX);
+        let local_timeout = client_timeout.min(limits.max_timeout);
         let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
         let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
         if requires_leader && leaderless_grace(&context).is_zero() {
@@ -106,6 +109,7 @@ impl Call {
             codec,
             timeout: timeout.saturating_sub(waited),
             local_timeout: local_timeout.saturating_sub(waited),
+            client_timeout,
             requires_leader,
             read_index,
             permit,

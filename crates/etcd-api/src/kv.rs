@@ -11,7 +11,7 @@ use etcd::messages::{
 };
 use mmapd_http::request::{extract, json_body};
 use service::admission::ByteShare;
-use service::{ApiError, Committed, Reader, keys, maintenance};
+use service::{ApiError, Committed, Reader, keys, maintenance, reads};
 use state::{
     Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult, Order, OwnedRecord, Query, View,
     Written,
@@ -22,10 +22,13 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<Ran
     let reader = Reader::of_keys(&call, query.range.clone())?;
     let view = call.view(&reader, request.serializable).await?;
     let revision = readable(&view, request.revision)?;
-    if request.range_end.is_empty()
-        && let Some(reply) = read_short(&call, &view, &query, revision)
-    {
-        return Ok(reply);
+    if request.range_end.is_empty() {
+        if let Some(read) = reads::pages_of(&call, &view, &request.key, call.local_timeout) {
+            read.await?;
+        }
+        if let Some(reply) = read_short(&call, &view, &query, revision) {
+            return Ok(reply);
+        }
     }
     let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
         read_range(call, view, &query, request.revision, meter)

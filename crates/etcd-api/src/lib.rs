@@ -9,6 +9,7 @@ mod call;
 mod cluster;
 mod election;
 mod error;
+mod full_scan;
 mod grpc_metrics;
 mod kv;
 mod lease;

@@ -4,6 +4,7 @@ use crc32c::{crc32c, crc32c_append};
 
 use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
+use super::full_scan::FrozenState;
 use api::findings::{Alarm, Effect};
 use credentials::auth::{Permission, Verb};
 use etcd::messages::{
@@ -14,7 +15,7 @@ use etcd::messages::{
 use replica::node::RoleName;
 use service::peer_requests::{self, ask_others};
 use service::{Operation, Reader, RequestContext, cluster, maintenance};
-use state::{ChangedKeys, Meter, Range, View};
+use state::Item;
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
@@ -111,19 +112,24 @@ pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashRespons
 /// A hash of all keys after a revision. It is the same on all members.
 pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
     let reader = Reader::authorize(&call, [Verb::Read, Verb::Operate].map(Permission::all))?;
-    let view = call.own_view(&reader).await?;
-    let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
-        let (revision, header) = (readable(view, request.revision)?, call.header(view.revision()));
-        let compact_revision = oldest(view)?.map_or(-1, u64::cast_signed);
-        let (mut hash, mut time) = (crc32c(&revision.to_le_bytes()), Ok(()));
-        view.scan_at(&Range::prefix(b""), revision, &mut ChangedKeys::default(), |item| {
-            let parts = [item.key, &item.record.mod_revision.to_le_bytes(), item.record.value];
-            hash = parts.into_iter().fold(hash, crc32c_append);
-            time = meter.look(&item.record);
-            time.is_ok()
-        })?;
-        time?;
-        Ok(HashKVResponse { header, hash, compact_revision, hash_revision: revision.cast_signed() })
+    let state = FrozenState::new(&call, &reader).await?;
+    let revision = readable(&state.view(), request.revision)?;
+    let header = call.header(state.view().revision());
+    let compact_revision = oldest(&state.view())?.map_or(-1, u64::cast_signed);
+    let hash_all = async {
+        let (mut hash, mut rest) = (crc32c(&revision.to_le_bytes()), Some(state.scan(revision)));
+        while let Some(scan) = rest {
+            (hash, rest) = scan.piece(&call, &reader, hash, hash_item).await?;
+        }
+        Ok(hash)
     };
-    call.metered_reply(&reader, view, read).await
+    let (hash, hash_revision) =
+        (state.while_wanted(&call, hash_all).await?, revision.cast_signed());
+    Ok(call.reply(&HashKVResponse { header, hash, compact_revision, hash_revision }))
+}
+
+fn hash_item(hash: &mut u32, item: &Item<'_>) -> bool {
+    let parts = [item.key, &item.record.mod_revision.to_le_bytes(), item.record.value];
+    *hash = parts.into_iter().fold(*hash, crc32c_append);
+    true
 }

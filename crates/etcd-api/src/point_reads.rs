@@ -4,7 +4,7 @@
 //! permission check, charge to a rate quota, request id and metrics.
 //!
 //! A batch produces only successful responses. Every other call takes the ordinary route, as does
-//! each call that must be logged.
+//! each call that must be logged, or whose key is not cached.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -109,7 +109,7 @@ impl PointRead {
 
     fn respond(&self, call: &Call, view: &View) -> Option<Bytes> {
         // The accounts are at least as new as the view.
-        if !self.is_allowed(call) {
+        if !self.is_allowed(call) || view.would_block(&self.query.range.start) {
             return None;
         }
         let reply = kv::read_short(call, view, &self.query, readable(view, self.revision).ok()?)?;

@@ -5,14 +5,12 @@
 
 #![expect(clippy::big_endian_bytes, reason = "etcd has the numbers in its keys in that order")]
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
-use tokio::time::Instant;
 
-use super::call::{Call, etcd_revision};
+use super::call::{Call, SHORT, etcd_revision};
 use super::error::{CORRUPT, Code, Error, Result};
+use super::full_scan::{FrozenState, FullScan};
 use super::lease;
 use super::streams::Replies;
 use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
@@ -20,9 +18,10 @@ use etcd::snapshot::ACCOUNTS_OMITTED;
 use etcd::{Message, bolt};
 use replica::node::Consistency;
 use replica::node::backup::padding;
-use service::reads::{ReadOptions, Reader, long_read};
+use service::admission::{ByteShare, Slice, wait_deadline, wait_for_share};
+use service::reads::{ReadOptions, Reader, long_read, sliced_read};
 use service::{ApiError, backups};
-use state::{Item, Meter, Range, Record, Stopped, View};
+use state::{Item, Meter, Record, View};
 use store::db::snapshot::CHUNK_MAX;
 
 /// The format of the etcd database in the file, whatever `etcd.version` is.
@@ -80,36 +79,27 @@ async fn send_database(
     reader: &Reader,
     replies: Replies<SnapshotResponse>,
 ) -> Result<File> {
-    drop(call.own_view(reader).await?);
-    let frozen = Arc::new(backups::freeze(call, reader).await?);
-    let view = move || View::new(Arc::new(frozen.snapshot()));
-    let header = call.header(view().revision());
-    let (mut file, first) = (File { replies, header, hash: Sha256::new(), len: 0 }, view.clone());
-    let omits_accounts = call.access.current().is_enabled();
-    let listed = call.metered(
-        reader,
-        reader.newest_view(call)?,
-        move |_, _, meter| Ok(Database { omits_accounts, ..Database::list(&first(), meter)? }),
-        |_, mut database, share| {
-            // The writer keeps a piece and the pair that did not fit into it.
-            let longest = database.keys.iter().map(|key| key.stored_len).max().unwrap_or(0);
-            share.reserve((CHUNK_MAX + longest) as u64)?;
-            Ok((database.count_pages()?, database, share.take()))
-        },
-    );
-    let (pages, mut database, _share) = listed.await?;
+    let state = FrozenState::new(call, reader).await?;
+    let header = call.header(state.view().revision());
+    let mut file = File { replies, header, hash: Sha256::new(), len: 0 };
+    let (mut database, _share) =
+        state.while_wanted(call, Database::list(call, reader, &state)).await?;
+    let count = move |slice: &mut Slice| Ok((database.count_pages(slice), database));
+    let (pages, mut database) = sliced_read(call, state.until, count).await?;
+    let pages = pages?;
     let total = pages * bolt::PAGE as u64 + call.node().status().db_live_bytes;
     database.writer.out = bolt::head(pages);
     while database.pages.is_none() {
         reader.check(call)?;
-        let view = view.clone();
+        let frozen = state.clone();
         let read = move || {
-            let view = view();
+            let view = frozen.view();
+            database.read_ahead(&view);
             let piece =
                 database.piece(|key| Ok(stored(&key.name, view.get(&key.name)?.ok_or(CORRUPT)?)));
             Ok((piece, database))
         };
-        let (piece, rest) = long_read(call, Instant::now() + call.local_timeout, read).await?;
+        let (piece, rest) = long_read(call, state.until, read).await?;
         database = rest;
         file.send(piece?.into(), total - file.len).await;
     }
@@ -121,6 +111,45 @@ struct Key {
     name: Box<[u8]>,
     mod_revision: u64,
     stored_len: usize,
+}
+
+/// One piece of the listing.
+#[derive(Default)]
+struct Listed {
+    keys: Vec<Key>,
+    bytes: usize,
+}
+
+impl Listed {
+    /// Returns whether the piece is still small. Its memory is charged only afterwards.
+    fn add(&mut self, &Item { key, record }: &Item<'_>) -> bool {
+        let stored_len = stored(key, record).len();
+        self.keys.push(Key { name: key.into(), mod_revision: record.mod_revision, stored_len });
+        self.bytes += size_of::<Key>() + key.len();
+        self.bytes < CHUNK_MAX
+    }
+}
+
+/// Lists the keys, and grows `share` to the memory that writing them needs, and `bytes` more.
+async fn list_keys(
+    call: &Call,
+    reader: &Reader,
+    scan: FullScan,
+    share: &mut ByteShare,
+    mut bytes: usize,
+) -> Result<Vec<Key>> {
+    let (mut keys, mut longest, mut rest) = (Vec::new(), 0, Some(scan));
+    while let Some(scan) = rest {
+        let listed;
+        (listed, rest) = scan.piece(call, reader, Listed::default(), Listed::add).await?;
+        bytes += listed.bytes;
+        call.reserve(share, bytes)?;
+        longest = listed.keys.iter().map(|key| key.stored_len).fold(longest, usize::max);
+        keys.extend(listed.keys);
+    }
+    // The writer keeps a piece and the pair that did not fit into it.
+    share.grow_to((bytes - bytes % SHORT + CHUNK_MAX + longest) as u64)?;
+    Ok(keys)
 }
 
 /// An etcd database, compacted at its revision, and the progress of writing it.
@@ -138,34 +167,61 @@ struct Database {
 }
 
 impl Database {
-    fn list(view: &View, meter: &mut Meter<'_>) -> std::result::Result<Self, Stopped> {
-        let (mut keys, mut fits) = (Vec::new(), Ok(()));
-        view.scan(&Range::prefix(b""), |Item { key, record }| {
-            let stored_len = stored(key, record).len();
-            keys.push(Key { name: key.into(), mod_revision: record.mod_revision, stored_len });
-            fits = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
-            fits.is_ok()
-        })?;
-        fits?;
-        keys.sort_unstable_by_key(|key| key.mod_revision);
-        let leases = lease::all(|after| view.leases(after, lease::PAGE, None), meter)?
-            .into_iter()
-            .map(|it| Lease {
+    /// Lists the leases and keys. The share counts their memory.
+    async fn list(call: &Call, reader: &Reader, state: &FrozenState) -> Result<(Self, ByteShare)> {
+        let frozen = state.clone();
+        let read = move |_: &Call, _: &View, meter: &mut Meter<'_>| {
+            let all = lease::all(|after| frozen.view().leases(after, lease::PAGE, None), meter)?;
+            let leases = all.into_iter().map(|it| Lease {
                 id: it.id.cast_signed(),
                 ttl: it.lease.ttl_ms.div_ceil(1000).cast_signed(),
             });
-        Ok(Self { revision: view.revision(), keys, leases: leases.collect(), ..Self::default() })
+            Ok(leases.collect::<Vec<_>>())
+        };
+        let leases =
+            call.metered(reader, reader.newest_view(call)?, read, |_, it, _| Ok(it)).await?;
+        let (revision, mut share) = (state.view().revision(), call.answer_share());
+        let keys = loop {
+            match list_keys(
+                call,
+                reader,
+                state.scan(revision),
+                &mut share,
+                size_of_val(&leases[..]),
+            )
+            .await
+            {
+                // Two calls that waited with a part of their memory could block each other.
+                Err(_) if share.was_refused() => share.shrink_to(0),
+                listed => break listed?,
+            }
+            wait_for_share(call, &mut share, wait_deadline(call.local_timeout)).await?;
+        };
+        let omits_accounts = call.access.current().is_enabled();
+        Ok((Self { revision, keys, leases, omits_accounts, ..Self::default() }, share.take()))
     }
 
-    /// Counts the pages in a dry run without the values.
-    fn count_pages(&mut self) -> Result<u64> {
-        loop {
+    /// Sorts the keys, and counts the pages in a dry run without the values.
+    fn count_pages(&mut self, slice: &mut Slice) -> Result<u64> {
+        self.keys.sort_unstable_by_key(|key| key.mod_revision);
+        while slice.proceed() {
             self.piece(|key| Ok(vec![0; key.stored_len]))?;
             if let Some(pages) = self.pages.take() {
                 (self.writer, self.written) = Default::default();
                 return Ok(pages);
             }
         }
+        Err(ApiError::OutOfTime.into())
+    }
+
+    /// Reads the values of the next piece together. In the order of revisions, they are scattered.
+    fn read_ahead(&self, view: &View) {
+        let mut bytes = 0;
+        let next = self.keys[self.written..].iter().take_while(|key| {
+            bytes += key.stored_len;
+            bytes - key.stored_len < CHUNK_MAX
+        });
+        view.read_pages(&next.map(|key| &*key.name).collect::<Vec<_>>());
     }
 
     /// The next pages.

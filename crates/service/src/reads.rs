@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::admission::{ByteShare, Slice, read_in_turn, wait_deadline, wait_for_share};
@@ -198,6 +199,24 @@ pub async fn try_catch_up(context: &RequestContext, timeout: Duration) {
     if context.handle.status().leader.is_some() {
         drop(context.handle.view(Consistency::Linearizable, timeout).await);
     }
+}
+
+/// If a key is not cached, returns a future that reads its pages. A page fault would block all
+/// connections of the calling thread.
+pub fn pages_of<'a>(
+    context: &'a RequestContext,
+    view: &View,
+    key: &[u8],
+    timeout: Duration,
+) -> Option<BoxFuture<'a, Result<(), ApiError>>> {
+    if !view.would_block(key) {
+        return None;
+    }
+    // A short timeout is meant for the leader. It must not fail a read that needs only this disk.
+    let timeout = timeout.max(context.config.limits.request_timeout);
+    let read =
+        timeout_at(Instant::now() + timeout, context.handle.read_pages(view.clone(), key.to_vec()));
+    Some(Box::pin(async { read.await.map_err(|_| ApiError::OutOfTime) }))
 }
 
 /// Authorizes a read-only transaction.

@@ -39,7 +39,7 @@ pub(super) fn scoped(owner: Option<&Bytes>, key: &Bytes) -> Bytes {
     }
 }
 
-fn outcome_key(name: &[u8]) -> Vec<u8> {
+pub(super) fn outcome_key(name: &[u8]) -> Vec<u8> {
     tree_key(&[&[0], name])
 }
 

@@ -31,6 +31,7 @@ mod index_check;
 mod keys;
 mod leases;
 mod limits;
+mod lookups;
 mod marks;
 mod meta_prefix;
 mod quotas;
@@ -85,7 +86,7 @@ use keys::prefetch::{growing_groups, prefetch};
 use marks::Mark;
 use raft::types::{EntryKind, Rules};
 use state::{Current, State};
-use store::{Entry, PREFETCH_KEYS, StoreError, Tree};
+use store::{Entry, PREFETCH_KEYS, Snapshot, StoreError, Tree};
 
 /// Applies one committed entry to the state, inside the batch `txn`. Returns what the command did,
 /// if the entry is a command. Entries change the state in no other way. An entry that may have to
@@ -111,11 +112,20 @@ pub fn apply_all(
     limits: &Limits,
 ) -> Result<Vec<Option<Applied>>, StoreError> {
     let mut outcomes = Vec::with_capacity(entries.len());
-    apply_some(txn, entries, limits, |_| false, |_, outcome, _| outcomes.push(outcome))?;
+    apply_some(
+        txn,
+        entries,
+        limits,
+        |_, _, _| true,
+        |_| false,
+        |_, outcome, _| outcomes.push(outcome),
+    )?;
     Ok(outcomes)
 }
 
 /// Like [`apply_all`], but stops after an entry if `is_enough` holds for [`store::Txn::work`].
+/// It stops before a command that is not ready. `is_ready` is called before any of its pages are read,
+/// with a state that may lack the preceding entries.
 /// Passes each applied entry to `done`, with its outcome and the steps that it took.
 ///
 /// # Errors
@@ -124,11 +134,16 @@ pub fn apply_some(
     txn: &mut store::Txn<'_>,
     entries: &[Entry],
     limits: &Limits,
+    mut is_ready: impl FnMut(&Snapshot, &Entry, &Request) -> bool,
     mut is_enough: impl FnMut(u64) -> bool,
     mut done: impl FnMut(&Entry, Option<Applied>, u64),
 ) -> Result<(), StoreError> {
     for group in growing_groups(entries) {
-        let requests: Vec<Option<Request>> = group.iter().map(request_of).collect();
+        let mut requests: Vec<Option<Request>> = group.iter().map(request_of).collect();
+        let waiting = group.iter().zip(&requests).position(|(entry, request)| {
+            request.as_ref().is_some_and(|request| !is_ready(txn.base(), entry, request))
+        });
+        requests.truncate(waiting.unwrap_or(group.len()));
         prefetch(txn, requests.iter().filter_map(|request| request.as_ref()?.command.likely_key()));
         for (entry, request) in group.iter().zip(&requests) {
             let before = txn.work();
@@ -137,6 +152,9 @@ pub fn apply_some(
             if is_enough(txn.work()) {
                 return Ok(());
             }
+        }
+        if waiting.is_some() {
+            break;
         }
     }
     Ok(())
@@ -148,7 +166,9 @@ pub fn trims_history(entry: &Entry) -> bool {
     entry.kind == EntryKind::Command && codec::trims_history(&entry.payload)
 }
 
-fn request_of(entry: &Entry) -> Option<Request> {
+/// The request in an entry, if that is a command which this binary knows.
+#[must_use]
+pub fn request_of(entry: &Entry) -> Option<Request> {
     (entry.kind == EntryKind::Command).then(|| Request::decode(&entry.payload))?
 }
 

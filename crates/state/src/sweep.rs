@@ -11,11 +11,12 @@ use super::deletions::{DeleteBudget, Deletions};
 use super::digest::digest;
 use super::history::reason::Reason;
 use super::history::{self, Before, EventId, Kind};
+use super::limits::Limits;
 use super::state::State;
 use super::trees::corrupt;
 use super::view::View;
 use super::{quotas, rules};
-use store::{DbState, Snapshot, StoreError, Tree};
+use store::{DbState, Probe, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {
     /// Applies [`Command::Sweep`](super::Command::Sweep).
@@ -127,7 +128,12 @@ impl State<'_, '_> {
             false,
             |key, value| {
                 result = trim.take(sweep, key, value);
-                matches!(result, Ok(true))
+                let is_taken = matches!(result, Ok(true));
+                if is_taken {
+                    trim.state.digest =
+                        trim.state.digest.wrapping_sub(digest(Tree::History, key, value));
+                }
+                is_taken
             },
         )?;
         result?;
@@ -144,6 +150,32 @@ impl State<'_, '_> {
             }
         }
         Ok(trim.has_more)
+    }
+}
+
+/// Probes the pages that [`State::trim_history`] reads.
+pub(super) fn probe_history(probe: &Probe<'_>, sweep: &Sweep, limits: &Limits) {
+    // The oldest values are the first to leave the page cache, so every sweep checks some of them.
+    const SAMPLE: usize = 8;
+    let is_sampling = probe.is_sampling();
+    let stride = if is_sampling { SAMPLE } else { 1 };
+    let mut trim = Trim {
+        state: probe.snapshot().state().clone(),
+        events: probe.snapshot().entries(Tree::History),
+        events_allowed: limits.sweep_pairs.div_ceil(stride),
+        bytes_allowed: limits.sweep_bytes,
+        ..Trim::default()
+    };
+    probe.scan(Tree::History, (Bound::Unbounded, Bound::Unbounded), false, |key, _, inline| {
+        let value = inline.map(Into::into).or_else(|| probe.get(Tree::History, key));
+        value.is_some_and(|value| trim.take(sweep, key, &value).unwrap_or(false))
+    });
+    let replaced = trim.replaced.iter().map(|key| (Tree::Replaced, key));
+    let deleted = trim.deleted.iter().map(|(key, _)| (Tree::Deleted, key));
+    for (tree, key) in
+        replaced.chain(deleted).step_by(stride).filter(|_| is_sampling || probe.takes_key())
+    {
+        probe.get(tree, key);
     }
 }
 
@@ -182,7 +214,6 @@ impl Trim {
             self.deleted.push((event.key.to_vec(), at));
         }
         let state = &mut self.state;
-        state.digest = state.digest.wrapping_sub(digest(Tree::History, key, value));
         state.compact_revision = state.compact_revision.max(at.0);
         state.history_bytes = state.history_bytes.saturating_sub(event.weight());
         Ok(true)

@@ -34,6 +34,7 @@ pub use db::page_check::PageCheck;
 pub use db::pair_stream::{PairHeader, PairReceiver, PairStream, Selection};
 pub use db::pinned::PinnedValue;
 pub use db::prefetch::PREFETCH_KEYS;
+pub use db::probe::{Probe, read_pages};
 pub use db::scan::Scan;
 pub use db::snapshot::{PinnedCheckpoint, Receiver};
 pub use db::txn::{Pairs, Txn};
@@ -41,7 +42,7 @@ pub use db::{Db, DbOptions, DbState, NextWrite, Published, Shrink, Snapshot, Ste
 pub use disk::Disk;
 pub use disk::heap::HeapPages;
 pub use disk::reserve::Reserve;
-pub use disk::resident::resident_bytes;
+pub use disk::resident::{major_faults, resident_bytes};
 pub use disk::throttle::{Throttle, Unthrottled};
 pub use error::{StoreError, is_no_space};
 pub use foreign_files::{peek_identity, refuse_foreign_files};

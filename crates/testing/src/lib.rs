@@ -17,5 +17,5 @@ mod values;
 pub use empty_db::{checkpoint, empty_db, empty_db_on};
 pub use hooked::{CarryOut, Hook, HookedDisk, Op};
 pub use rng::Rng;
-pub use sim_disk::{SimDisk, Survival};
+pub use sim_disk::{PageReads, SimDisk, Survival};
 pub use values::{patterned, threshold_len, threshold_lens};

@@ -64,6 +64,18 @@ struct Content {
     former_len: u64,
     /// Pages in bad sectors, and the error that each read of them gets until they are written.
     bad: BTreeMap<usize, i32>,
+    /// For each page, whether [`SimDisk::evict`] has taken it out of the page cache.
+    evicted: Vec<bool>,
+    reads: PageReads,
+}
+
+/// How evicted pages came back into the page cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PageReads {
+    /// Pages that were requested in advance.
+    pub requested: usize,
+    /// Pages that a reader waited for instead. Only a process's first access to a page is visible.
+    pub faulted: usize,
 }
 
 struct Inode {
@@ -124,6 +136,17 @@ impl SimDisk {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: Arc::new(Mutex::new(State { rng: seed, ..State::default() })) }
+    }
+
+    /// Takes a file out of the page cache, and returns its reads since the previous call. The content
+    /// stays the same.
+    pub fn evict(&self, path: &Path) -> PageReads {
+        let Some(inode) = self.state().names.get(path).cloned() else {
+            return PageReads::default();
+        };
+        let mut content = locked(&inode.content);
+        content.evicted = vec![true; content.disk.len() / PAGE];
+        std::mem::take(&mut content.reads)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -694,6 +717,7 @@ impl Region for SimRegion {
         let (bytes, left_out) = bytes.split_at(usize::try_from(fits).expect("small"));
         if !bytes.is_empty() {
             self.memory.store(offset, bytes);
+            content.load(offset, bytes.len());
             content.len = content.len.max(offset + fits);
         }
         let (mut at, mut left) = (usize::try_from(offset).expect("small"), bytes);
@@ -738,7 +762,18 @@ impl Region for SimRegion {
 
     fn is_readable(&self, offset: u64, len: u64) -> bool {
         let len = usize::try_from(len).expect("small");
-        locked(&self.inode.content).check_readable(offset, len).is_ok()
+        let mut content = locked(&self.inode.content);
+        content.reads.faulted += content.load(offset, len);
+        content.check_readable(offset, len).is_ok()
+    }
+
+    fn is_cached(&self, offset: u64, len: usize) -> bool {
+        !locked(&self.inode.content).evicted_within(offset, len).any(|is_evicted| *is_evicted)
+    }
+
+    fn request(&self, offset: u64, len: usize) {
+        let mut content = locked(&self.inode.content);
+        content.reads.requested += content.load(offset, len);
     }
 
     fn sync(&self, offset: u64, len: u64) -> Result<(), StoreError> {
@@ -771,6 +806,16 @@ impl Region for SimRegion {
 }
 
 impl Content {
+    fn evicted_within(&mut self, offset: u64, len: usize) -> impl Iterator<Item = &mut bool> {
+        let at = usize::try_from(offset).expect("small");
+        self.evicted.iter_mut().take(at.saturating_add(len).div_ceil(PAGE)).skip(at / PAGE)
+    }
+
+    /// Puts a range into the page cache, and returns how many pages were missing.
+    fn load(&mut self, offset: u64, len: usize) -> usize {
+        self.evicted_within(offset, len).map(|it| usize::from(std::mem::take(it))).sum()
+    }
+
     /// The whole file as reads see it.
     fn cached(&self) -> Cow<'_, [u8]> {
         let mut bytes = Cow::from(&self.disk);

@@ -140,6 +140,8 @@ pub(crate) struct Plan {
     pub(crate) copies: bool,
     /// A client sends batches, transactions, large deletions, compactions and alarms.
     pub(crate) commands: bool,
+    /// Databases leave the page cache at each start and checkpoint.
+    pub(crate) evictions: bool,
     /// An administrator revokes tokens that clients use.
     pub(crate) revocations: bool,
     /// The cluster has its own CA, and machines join with tokens. Excludes `members`, whose
@@ -207,6 +209,7 @@ impl Plan {
             set_backs: false,
             moves: false,
             copies: false,
+            evictions: seed % 5 < 2,
             commands: false,
             revocations: false,
             managed: false,
@@ -255,6 +258,7 @@ pub(crate) struct Report {
     /// Compactions whose file took the place of the old one.
     pub(crate) compactions: u64,
     pub(crate) failed_syncs: u64,
+    pub(crate) failed_page_reads: u64,
     /// Disks that were damaged; entries and databases that were had again; logs that lost
     /// entries without a name.
     pub(crate) rotten: u64,
@@ -339,6 +343,7 @@ impl Report {
         self.cut_tails += other.cut_tails;
         self.checkpoints += other.checkpoints;
         self.compactions += other.compactions;
+        self.failed_page_reads += other.failed_page_reads;
         self.failed_syncs += other.failed_syncs;
         self.rotten += other.rotten;
         self.repaired += other.repaired;
@@ -409,6 +414,7 @@ enum Happening {
     Sync { node: usize, lifetime: u64, job: SyncJob },
     Checkpoint { node: usize, lifetime: u64, job: CheckpointJob },
     Compaction { node: usize, lifetime: u64, job: DefragJob },
+    Pages { node: usize, lifetime: u64, job: engine::PageJob },
     Spare { node: usize, lifetime: u64, job: SpareJob },
     Snapshot { node: usize, from: usize, from_life: u64, transfer: SnapshotTransfer },
     SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },
@@ -792,6 +798,7 @@ impl Sim {
             | Happening::Checkpoint { node, .. }
             | Happening::Compaction { node, .. }
             | Happening::Spare { node, .. }
+            | Happening::Pages { node, .. }
             | Happening::Snapshot { node, .. }
             | Happening::SnapshotSent { node, .. }
             | Happening::Gone { node, .. } => Some(*node),
@@ -850,6 +857,13 @@ impl Sim {
                 match job.run() {
                     Ok(done) => self.event(node, Event::Checkpointed(Box::new(done))),
                     Err(error) => self.failed(node, &error),
+                }
+            }
+            Happening::Pages { node, lifetime, job } => {
+                if self.lives(node, lifetime) {
+                    self.read_pages(node, job)
+                } else {
+                    Ok(())
                 }
             }
             Happening::Spare { node, lifetime, job } => {

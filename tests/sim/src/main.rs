@@ -26,6 +26,7 @@ mod learners;
 mod log_retention;
 mod lost_sectors;
 mod old_programs;
+mod page_reads;
 #[path = "../../../crates/raft/tests/protocol/random/quorum.rs"]
 mod quorum;
 mod ready;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use engine::{
     Actions, Alarm, Answer, Arrived, Channel, Core, CoreOptions, DefragJob, Event, MemberChange,
-    Now, OpenOptions, SnapshotTransfer, open,
+    Now, OpenOptions, PageJob, SnapshotTransfer, open,
 };
 use raft::config::Config;
 use raft::message::{Message, SnapshotMeta};
@@ -46,6 +46,8 @@ pub(crate) struct Node {
     pub(crate) checkpoint: Option<CheckpointJob>,
     /// What its scrubber has to read.
     pub(crate) scrub: Option<Scrub>,
+    /// Its reads of evicted pages, which the test has to run.
+    pub(crate) page_jobs: VecDeque<PageJob>,
     pub(crate) count: Count,
 }
 
@@ -262,7 +264,17 @@ impl Lab {
         let core = self.open(id, &disk);
         let (job, defrag, checkpoint, scrub) = (None, None, None, None);
         let (slow, count) = (false, Count::default());
-        let node = Node { disk, core, slow, job, defrag, checkpoint, scrub, count };
+        let node = Node {
+            disk,
+            core,
+            slow,
+            job,
+            defrag,
+            checkpoint,
+            scrub,
+            page_jobs: VecDeque::new(),
+            count,
+        };
         self.nodes.insert(id, node);
         self.event(id, Event::Tick);
     }
@@ -281,6 +293,7 @@ impl Lab {
             active_ticks: 20,
             absent_ticks: 1_000,
             log_max_bytes: 0,
+            page_readers: 32,
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: if tiny { 4 << 10 } else { u64::MAX >> 4 },
@@ -371,6 +384,7 @@ impl Lab {
                 Some(job) => events.push_back(Event::Checkpointed(Box::new(job.run()?))),
                 None => {}
             }
+            node.page_jobs.append(&mut work.page_jobs);
             node.scrub = work.scrub.take().or_else(|| node.scrub.take());
             match work.defrag.take() {
                 Some(job) if self.holds_defrags => node.defrag = Some(job),

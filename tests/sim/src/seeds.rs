@@ -46,6 +46,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(crashes > seeds && restarts > seeds && terms > seeds, "nodes stopped and started");
     assert!(installed * 4 >= seeds, "snapshots were installed");
     assert!(checkpoints > seeds, "checkpoints were taken");
+    assert!(total.failed_page_reads > seeds / 4, "entries waited for readers, also in vain");
     assert!(cut_tails > 0 && failed_syncs > 0, "disks misbehaved");
     let Report { changes, changes_refused, configs, joint, wipes, transfers, .. } = total;
     assert!(changes > seeds / 2 && configs > changes, "members changed");

@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::checkpoints::Usage;
-use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch, apply_budget};
+use super::defrag_job::{APPLY_BATCH, APPLY_MAX, IsReady, apply_batch, apply_budget};
 use crate::messages::{Actions, Answer, Now};
 use crate::write::WriteError;
 use raft::message::Input;
@@ -52,7 +52,8 @@ impl<W> Core<W> {
         let costly = budget / 4;
         while self.can_apply() && self.applied < end && budget > 0 {
             let upto = Index(self.applied.0 + batch).min(end).min(self.commit);
-            let upto = upto.min(self.next_digest_index());
+            let upto =
+                self.page_reads.before_waiting(self.applied, upto).min(self.next_digest_index());
             let upto = self.damaged_ahead().map_or(upto, |first| upto.min(first.prev()));
             let upto = self.keep_unread_changes(upto);
             let limits = &self.options.limits;
@@ -61,17 +62,23 @@ impl<W> Core<W> {
                 is_overdue = self.step_timer.as_mut().is_some_and(|it| it.is_overdue(self.now));
                 is_overdue || work >= budget
             };
-            let outcomes = match apply_batch(&mut self.db, &self.reader, upto, limits, is_enough) {
-                Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
-                Err(error @ StoreError::Corrupt { .. }) => {
-                    return self.rebuild_database(error, actions);
-                }
-                Err(error) => return Err(error),
-            };
+            let is_ready: IsReady<'_> =
+                &|base, entry, request| self.page_reads.is_ready(base, entry, request, limits);
+            let outcomes =
+                match apply_batch(&mut self.db, &self.reader, upto, limits, is_ready, is_enough) {
+                    Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
+                    Err(error @ StoreError::Corrupt { .. }) => {
+                        return self.rebuild_database(error, actions);
+                    }
+                    Err(error) => return Err(error),
+                };
             if is_overdue {
                 (budget, self.costly_until_tick) = (0, self.ticks + COSTLY_TICKS);
             }
-            let upto = outcomes.last().map_or(upto, |(id, ..)| id.index);
+            let Some(upto) = outcomes.last().map(|(id, ..)| id.index) else {
+                self.read_pages_of_next(actions);
+                break;
+            };
             actions.measured.applied += upto.0 - self.applied.0;
             self.applied = upto;
             if outcomes.iter().any(|(_, applied, _)| applied.is_none()) {
@@ -94,6 +101,7 @@ impl<W> Core<W> {
             }
             self.send_digest(actions)?;
         }
+        self.read_pages_ahead(actions);
         if budget == 0 {
             self.yielded_after = Some(self.applied.0.saturating_sub(start.0));
             self.send_heartbeats(actions)?;
@@ -138,6 +146,7 @@ impl<W> Core<W> {
     pub(super) fn can_apply(&self) -> bool {
         self.applied < self.commit
             && !self.health.stateless
+            && !self.page_reads.holds_up(self.applied.next())
             && !self.is_ahead_of_the_disk()
             && self.damaged_ahead() != Some(self.applied.next())
     }

@@ -164,11 +164,15 @@ impl<W> Core<W> {
                 let next = upto.min(copy.state().applied.index.0 + APPLY_BATCH);
                 let limits = &self.options.limits;
                 let is_enough = &mut |work| work >= budget;
-                let outcomes =
-                    apply_batch(&mut copy, &self.reader, Index(next), limits, is_enough)?
-                        .ok_or_else(|| {
-                            super::apply::unreadable(copy.state().applied.index.next())
-                        })?;
+                let outcomes = apply_batch(
+                    &mut copy,
+                    &self.reader,
+                    Index(next),
+                    limits,
+                    &|_, _, _| true,
+                    is_enough,
+                )?
+                .ok_or_else(|| super::apply::unreadable(copy.state().applied.index.next()))?;
                 budget = budget.saturating_sub(outcomes.iter().map(|(.., steps)| steps).sum());
             }
             if budget == 0 {

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::page_reads::is_cached;
 use raft::types::{Index, LogId};
-use state::Limits;
+use state::{Limits, Request};
 use store::db::defrag::DefragCopy;
 use store::db::discard;
 use store::disk::throttle::{Background, Throttle};
-use store::{Db, Disk, Entry, LogReader, StoreError, is_no_space};
+use store::{Db, Disk, Entry, LogReader, Snapshot, StoreError, is_no_space};
 
 /// Entries that one step applies. The limit keeps heartbeats flowing while a restarted node replays
 /// its log.
@@ -20,6 +21,8 @@ pub(crate) const APPLY_MAX: u64 = 2048;
 pub const APPLY_BATCH: u64 = 512;
 /// Entries that may be left for the step that replaces the database.
 const LEFT_TO_SWAP: u64 = 64;
+/// Entries whose pages the job reads together, once the copy has lacked some.
+const GROUP: u64 = 32;
 /// Maximum number of catch-up batches to get within [`LEFT_TO_SWAP`]. If entries arrive as fast as
 /// the job applies them, more batches would not help.
 const LAST_BATCHES: u32 = 16;
@@ -33,13 +36,18 @@ pub(crate) fn apply_budget(limits: &Limits) -> u64 {
 /// Each entry with the result of its command, and the steps that it took.
 type Outcomes = Vec<(LogId, Option<state::Applied>, u64)>;
 
+/// See [`state::apply_some`].
+pub(crate) type IsReady<'a> = &'a dyn Fn(&Snapshot, &Entry, &Request) -> bool;
+
 /// Applies the entries after the last applied one as one change, up to `upto` or until `is_enough`
-/// holds for their work. Returns `None` if the log does not have them; then nothing has changed.
+/// holds for their work, or an entry is not ready. Returns `None` if the log does not have them; then
+/// nothing has changed.
 pub(crate) fn apply_batch(
     db: &mut Db,
     log: &LogReader,
     upto: Index,
     limits: &Limits,
+    is_ready: IsReady<'_>,
     is_enough: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<Outcomes>, StoreError> {
     let indexes = db.state().applied.index.0 + 1..=upto.0;
@@ -47,10 +55,12 @@ pub(crate) fn apply_batch(
     let Some(entries) = entries else { return Ok(None) };
     let mut txn = db.begin();
     let mut outcomes = Vec::with_capacity(entries.len());
-    state::apply_some(&mut txn, &entries, limits, is_enough, |entry, outcome, steps| {
+    state::apply_some(&mut txn, &entries, limits, is_ready, is_enough, |entry, outcome, steps| {
         outcomes.push((entry.id, outcome, steps));
     })?;
-    txn.commit()?;
+    if !outcomes.is_empty() {
+        txn.commit()?;
+    }
     Ok(Some(outcomes))
 }
 
@@ -136,11 +146,8 @@ impl DefragJob {
             if left <= APPLY_MAX {
                 break;
             }
-            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
+            if !catch_up(&mut copy, &log, left, &limits, dirty_max, throttle)? {
                 return Ok(None);
-            }
-            if copy.dirty_bytes() >= dirty_max {
-                checkpoint(&mut copy, throttle)?;
             }
         }
         // Clients wait during the step that replaces the database, so that step should have to
@@ -151,7 +158,7 @@ impl DefragJob {
             if left <= LEFT_TO_SWAP {
                 break;
             }
-            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
+            if !catch_up(&mut copy, &log, left, &limits, dirty_max, throttle)? {
                 return Ok(None);
             }
         }
@@ -165,13 +172,44 @@ fn catch_up(
     log: &LogReader,
     missing: u64,
     limits: &Limits,
+    dirty_max: u64,
     throttle: &dyn Throttle,
 ) -> Result<bool, StoreError> {
-    if throttle.is_ending() {
-        return Err(StoreError::Ended);
+    let last = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
+    // This entry's pages were read, so it is applied whatever the page cache has.
+    let mut read_for = Index(0);
+    while copy.state().applied.index.0 < last {
+        if throttle.is_ending() {
+            return Err(StoreError::Ended);
+        }
+        let first = copy.state().applied.index.next();
+        let group = first.0..=last.min(first.0 + GROUP - 1);
+        let upto = Index(if read_for.0 == 0 { last } else { *group.end() });
+        let is_ready: IsReady<'_> = &|base, entry, request| {
+            entry.id.index == read_for || is_cached(base, entry, request, limits)
+        };
+        let is_enough = &mut |work| work >= apply_budget(limits);
+        let Some(outcomes) = apply_batch(copy, log, upto, limits, is_ready, is_enough)? else {
+            return Ok(false);
+        };
+        if outcomes.is_empty() {
+            read_pages(copy, group.map_while(|index| log.entry(Index(index))), limits);
+            read_for = first;
+        }
+        if copy.dirty_bytes() >= dirty_max {
+            checkpoint(copy, throttle)?;
+        }
     }
-    let upto = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
-    Ok(apply_batch(copy, log, Index(upto), limits, &mut |_| false)?.is_some())
+    Ok(true)
+}
+
+/// With one page fault at a time, the copy would be slower than the database, and never catch up.
+fn read_pages(copy: &Db, entries: impl Iterator<Item = Entry>, limits: &Limits) {
+    let requests: Vec<_> =
+        entries.filter_map(|it| Some((state::request_of(&it)?, it.time_ms))).collect();
+    store::read_pages(&|| copy.published().snapshot(), &|probe| {
+        requests.iter().for_each(|(request, time_ms)| request.probe(probe, *time_ms, limits));
+    });
 }
 
 fn checkpoint(copy: &mut Db, throttle: &dyn Throttle) -> Result<(), StoreError> {

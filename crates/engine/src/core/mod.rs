@@ -48,6 +48,7 @@ mod handover;
 mod learners;
 mod log_retention;
 mod members;
+pub(super) mod page_reads;
 mod ready;
 mod repair;
 mod replaced;
@@ -72,6 +73,7 @@ use checkpoints::{CheckpointScheduler, Triggers};
 use clock::ReplicatedClock;
 use learners::Learners;
 use members::Incarnations;
+use page_reads::{PageReads, PagesFor};
 use ready::Readiness;
 use repair::Health;
 use silence::Silence;
@@ -122,6 +124,8 @@ pub struct CoreOptions {
     pub log_retain_bytes: u64,
     /// For members that lack entries, the log grows to the size of the store, but not beyond this.
     pub log_max_bytes: u64,
+    /// How many entries may have their pages read at the same time.
+    pub page_readers: usize,
     /// Nodes compare the digests of their states at every multiple of this index.
     pub digest_entries: u64,
     /// What the leader removes: expired keys, old history, old idempotency records.
@@ -177,6 +181,7 @@ pub struct Core<W> {
     commit: Index,
     applied: Index,
     step_timer: Option<Box<dyn StepTimer>>,
+    page_reads: PageReads,
     /// How many entries the last step applied, if they used up its budget of work or time.
     yielded_after: Option<u64>,
     /// Until this tick, clients are expected to send more costly entries.
@@ -285,6 +290,7 @@ impl<W> Core<W> {
             commit: applied,
             applied,
             step_timer: None,
+            page_reads: PageReads::default(),
             yielded_after: None,
             costly_until_tick: 0,
             orders: Vec::new(),
@@ -397,6 +403,11 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::Defragmented(done) => self.defragmented(done, actions),
+            Event::PagesRead(purpose) => {
+                self.page_reads.finish(purpose);
+                self.sweep_state.more |= purpose == PagesFor::NextSweep;
+                Ok(())
+            }
             Event::Unreachable(peer) => self.step_raft(Input::Unreachable { peer }, actions),
             Event::LeaderGone(peer) => self.step_raft(Input::LeaderGone { peer }, actions),
             Event::Located(id, incarnation, url) => {
@@ -458,6 +469,7 @@ impl<W> Core<W> {
         self.check_readiness(actions)?;
         self.check_availability(actions);
         self.end_pauses(actions)?;
+        self.expire_page_reads();
         self.detect_silent_peers(actions);
         self.detect_stalled_learners(actions);
         self.clock.count(self.raft.term(), self.raft.served_until());

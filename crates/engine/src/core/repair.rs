@@ -139,6 +139,7 @@ impl<W> Core<W> {
             || self.defrag.is_some()
             || self.arrived.is_some()
             || self.can_apply()
+            || self.page_reads.running() > 0
             || self.next_rules().is_some();
         // Clock skew and stalled learners need no repair work.
         let is_ill = self.health.stateless

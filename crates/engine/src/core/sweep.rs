@@ -128,6 +128,9 @@ impl<W> Core<W> {
         // If the protocol rejects it now, the next tick tries again.
         let wall_ms = if rules >= rules::TIME_AND_OWNER { self.now.wall_ms } else { 0 };
         let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
+        if !self.has_pages_of_sweep(&request, now_ms, actions) {
+            return Ok(());
+        }
         let payload = request.encode();
         if let Some(entry) = self.propose_own(EntryKind::Command, payload, actions)? {
             self.sweep_state.proposed = entry.index;

@@ -211,6 +211,7 @@ impl Node {
                 unavailable,
                 is_superseded: Arc::clone(&is_superseded),
                 published: core.published(),
+                page_readers: Arc::new(sync::Semaphore::new(options::PAGE_READERS)),
                 archive_log,
                 applied,
                 leader_revision: AtomicU64::new(0),
@@ -338,6 +339,7 @@ fn report_resident_bytes(
             let look = move || {
                 metrics.log_file.set_resident(resident_bytes(&log));
                 metrics.db_file.set_resident(resident_bytes(&db));
+                metrics.page_cache.major_faults.absolute(store::major_faults());
             };
             if tasks::spawn_blocking(look).await.is_err() {
                 return;

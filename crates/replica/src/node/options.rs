@@ -20,6 +20,9 @@ use settings::{CHECKPOINT_DIRTY_BYTES, Config, Storage};
 /// How long the log retains entries for an unresponsive member.
 const ABSENT_TIMEOUT: Duration = Duration::from_mins(5);
 
+/// Threads that read uncached pages for entries. As many read them for clients.
+pub(super) const PAGE_READERS: usize = 32;
+
 /// Nodes compare their states at every multiple of this index.
 const DIGEST_ENTRIES: u64 = 4096;
 /// How many bytes the database file grows by at a time. What a checkpoint does not use of them, it
@@ -151,6 +154,7 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         } else {
             config.storage.segments_max.saturating_mul(config.storage.segment)
         },
+        page_readers: PAGE_READERS,
         digest_entries: DIGEST_ENTRIES,
         history_age_us: history.age_us,
         limits: Limits::PRODUCTION,

@@ -206,7 +206,7 @@ impl ByteShare {
     }
 
     /// Whether the share was refused since it last waited.
-    pub(crate) fn was_refused(&self) -> bool {
+    pub fn was_refused(&self) -> bool {
         self.wait.as_ref().is_some_and(|wait| wait.wanted.is_some())
     }
 

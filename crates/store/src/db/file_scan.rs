@@ -16,6 +16,7 @@ use super::snapshot::PinnedCheckpoint;
 use super::tree::{PageSource, corrupt};
 use crate::checksum::crc32c;
 use crate::disk::map::{PAGE, PageMap};
+use crate::disk::page_cache::PageCache;
 use crate::error::StoreError;
 
 impl PinnedCheckpoint {
@@ -73,6 +74,10 @@ impl PageSource for FilePages<'_> {
 
     fn run(&self, run: &OverflowRun) -> Result<&[u8], StoreError> {
         self.read(run.page, run.len, |bytes| crc32c(bytes) == run.crc)
+    }
+
+    fn cache_of(&self, _: u64) -> Option<PageCache<'_>> {
+        Some(self.map.cache())
     }
 
     fn name(&self) -> &str {

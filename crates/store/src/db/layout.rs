@@ -63,6 +63,17 @@ impl Layout {
         Ok(key.leaf(Value::Long(store_run(pages)?, tail)))
     }
 
+    /// About the length of the cell that [`Layout::cell`] encodes.
+    pub(super) fn cell_len(self, key_len: usize, len: usize) -> usize {
+        let key_len = key_len.min(page::KEY_INLINE);
+        if self.takes_value(key_len, len) {
+            return LEAF_HEAD + key_len + len;
+        }
+        let (head, tail) = (LEAF_HEAD + key_len + RUN, len % PAGE);
+        let has_tail = self == Self::Compact && (PAGE..TAILLESS_FROM).contains(&len);
+        if has_tail && head + tail <= HALF_PAGE { head + tail } else { head }
+    }
+
     /// Whether a file of this layout may contain the leaf cell.
     pub(crate) fn allows(self, cell: &Cell<'_>) -> bool {
         match cell.value {

@@ -32,8 +32,10 @@ pub(crate) mod pinned;
 mod pool;
 pub(crate) mod prefetch;
 pub mod preload;
+pub(crate) mod probe;
 mod promise;
 pub mod quarantine;
+mod read_ahead;
 mod rebalance;
 pub mod salvage;
 pub mod scan;
@@ -55,6 +57,7 @@ use arc_swap::ArcSwap;
 
 use super::disk::heap::HeapPages;
 use super::disk::map::{FileWriter, PAGE, PageMap, Pin};
+use super::disk::page_cache::PageCache;
 use super::disk::{Disk, FileKind, Region, beside, parent};
 use super::error::StoreError;
 use crate::checksum::crc32c;
@@ -324,6 +327,10 @@ impl PageSource for Snapshot {
 
     fn name(&self) -> &str {
         self.pin.name()
+    }
+
+    fn cache_of(&self, page: u64) -> Option<PageCache<'_>> {
+        self.pin.is_in_file(page).then(|| self.pin.map().cache())
     }
 }
 

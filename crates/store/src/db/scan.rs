@@ -9,8 +9,9 @@ use std::ops::Bound;
 
 use super::arena::Arena;
 use super::meta::Root;
-use super::page::{Kind, Value, View};
+use super::page::{Cell, Key, Kind, Value, View};
 use super::patch::{Chain, Patches};
+use super::read_ahead::request_values;
 use super::tree::{self, PageSource};
 use super::{Snapshot, Tree};
 use crate::error::StoreError;
@@ -46,6 +47,7 @@ impl<'a> Scan<'a> {
         'a: 'v,
     {
         let Some((key, value)) = self.0.next_unread()? else { return Ok(None) };
+        self.0.read_ahead(&value);
         Ok(Some((key, arena.keep(tree::whole_value(self.0.source, &value)?))))
     }
 
@@ -107,6 +109,7 @@ impl<'a, S: PageSource> Cursor<'a, S> {
     #[inline]
     pub(crate) fn next(&mut self) -> Result<Option<Pair<'a, '_>>, StoreError> {
         let Some((key, value)) = self.next_unread()? else { return Ok(None) };
+        self.read_ahead(&value);
         let value = match value {
             Value::Short(value) => value,
             Value::Long(run, []) => self.source.run(&run)?,
@@ -117,6 +120,26 @@ impl<'a, S: PageSource> Cursor<'a, S> {
             }
         };
         Ok(Some((key, value)))
+    }
+
+    #[inline]
+    fn read_ahead(&self, value: &Value<'_>) {
+        if let Value::Long(run, _) = value {
+            request_values(self.source, run, self.following(Kind::Leaf));
+        }
+    }
+
+    /// The remaining cells of the current page if it is of this kind, up to about the bound.
+    pub(super) fn following(&self, kind: Kind) -> impl Iterator<Item = Cell<'a>> {
+        let top = self.stack.last().filter(|top| top.kind == kind);
+        (0..).map_while(move |ahead| {
+            let CursorPage { view, position, .. } = top?;
+            let index =
+                if self.reverse { position.checked_sub(ahead + 1)? } else { position + ahead };
+            let cell = (index < view.count()).then(|| view.cell(index, kind))??;
+            let (Key::Short(start) | Key::Long { prefix: start, .. }) = cell.key;
+            (!self.is_beyond(start)).then_some(cell)
+        })
     }
 
     /// The next key, and where its value is. The pages of a long value are not read.

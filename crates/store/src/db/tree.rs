@@ -36,10 +36,11 @@ use super::rebalance::Surplus;
 use crate::checksum::crc32c;
 use crate::disk::heap::HeapPage;
 use crate::disk::map::PAGE;
+use crate::disk::page_cache::PageCache;
 use crate::error::StoreError;
 
 /// A page with fewer bytes in use is merged with a neighbour.
-const MERGE_BELOW: usize = CELL_SPACE / 4;
+pub(super) const MERGE_BELOW: usize = CELL_SPACE / 4;
 /// The greatest possible height: page numbers have 48 bits, and a branch has at least two children.
 pub(crate) const HEIGHT_MAX: u16 = 48;
 
@@ -51,6 +52,10 @@ pub(crate) trait PageSource {
     fn run(&self, run: &OverflowRun) -> Result<&[u8], StoreError>;
     /// File name, for messages.
     fn name(&self) -> &str;
+    /// The cache through which this page is read. `None` if it is on the heap, or is not read ahead.
+    fn cache_of(&self, _page: u64) -> Option<PageCache<'_>> {
+        None
+    }
 }
 
 /// The error for a corrupt page.

@@ -97,6 +97,13 @@ impl Txn<'_> {
         changed
     }
 
+    /// The newest published state, which lacks the changes of this batch.
+    #[inline]
+    #[must_use]
+    pub fn base(&self) -> &Snapshot {
+        &self.db.current
+    }
+
     /// The reads of this batch so far, and their limit.
     pub fn steps(&mut self) -> &mut Steps {
         &mut self.steps

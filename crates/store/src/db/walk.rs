@@ -9,6 +9,7 @@ use super::layout::Layout;
 use super::meta::{BitmapRun, Root, SLOTS};
 use super::page::{Child, KeyCount, Kind, OverflowRun, View};
 use super::patch::{CHAIN_BYTES, Chain, Patches};
+use super::read_ahead::request_values;
 use super::tree::{HEIGHT_MAX, key_run, value_run, whole_key, whole_value};
 use super::{DbState, Snapshot, Tree};
 use crate::checksum::crc32c;
@@ -316,6 +317,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         let readable = long.is_none_or(|run| self.run(&run, &|| range((low, high))));
         let key = if readable { whole_key(snapshot, &cell.key).ok() } else { None };
         let value = value_run(&cell).is_none_or(|run| {
+            request_values(snapshot, &run, (index + 1..view.count()).map_while(|it| view.leaf(it)));
             let whose =
                 || key.map_or_else(|| range((low, high)), |key| format!("key {}", format_key(key)));
             self.run(&run, &whose)

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::heap::{HeapPage, HeapPages};
+use super::page_cache::{PageCache, RecentMisses};
 use super::{Region, grow_with_zeros, undo_growth_if_full};
 use crate::error::StoreError;
 
@@ -196,7 +197,7 @@ pub fn name_faults() {
 /// Address ranges from the operating system.
 #[cfg(not(miri))]
 mod raw {
-    use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
+    use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
     use super::{Arc, File, faults, io};
     use crate::disk::unmap::unmap_in_steps;
@@ -248,6 +249,34 @@ mod raw {
                 .is_none_or(|file| platform::is_readable(&self.map, file, offset, len))
         }
 
+        /// Whether the page cache has the whole range. `true` if the system does not tell.
+        pub(crate) fn is_cached(&self, offset: usize, len: usize) -> bool {
+            const PAGES: usize = 64;
+            let size = rustix::param::page_size();
+            let end = offset.saturating_add(len).min(self.map.len());
+            (offset - offset % size..end).step_by(PAGES * size).all(|at| {
+                let mut resident = [1_u8; PAGES];
+                let (start, len) =
+                    (self.as_mut_ptr().wrapping_add(at), (end - at).min(PAGES * size));
+                // SAFETY: `mincore` does not access the range, which lies within the map. It writes
+                // one byte for each page of the range, and `len` covers at most PAGES pages.
+                let code =
+                    unsafe { libc::mincore(start.cast(), len, resident.as_mut_ptr().cast()) };
+                code != 0 || resident.iter().all(|page| page & 1 == 1)
+            })
+        }
+
+        /// Starts to read exactly this range into the page cache.
+        pub(crate) fn request(&self, offset: usize, len: usize) {
+            // For one call, Linux may read no more than the device's readahead window.
+            const PIECE: usize = 128 << 10;
+            let end = offset.saturating_add(len).min(self.map.len());
+            for at in (offset..end).step_by(PIECE) {
+                // After a failure, a page fault reads the range.
+                drop(self.map.advise_range(Advice::WillNeed, at, PIECE.min(end - at)));
+            }
+        }
+
         pub(crate) fn as_mut_ptr(&self) -> *mut u8 {
             self.map.as_mut_ptr()
         }
@@ -296,6 +325,12 @@ mod raw {
         pub(crate) fn is_readable(&self, _: usize, _: usize) -> bool {
             true
         }
+
+        pub(crate) fn is_cached(&self, _: usize, _: usize) -> bool {
+            true
+        }
+
+        pub(crate) fn request(&self, _: usize, _: usize) {}
 
         pub(crate) fn as_mut_ptr(&self) -> *mut u8 {
             self.start.load(Ordering::Relaxed)
@@ -374,6 +409,18 @@ impl Memory {
             return false;
         };
         self.anonymous || len == 0 || self.raw.is_readable(offset, len)
+    }
+
+    /// See [`Region::is_cached`].
+    pub(crate) fn is_cached(&self, offset: u64, len: usize) -> bool {
+        self.anonymous || usize::try_from(offset).ok().is_none_or(|at| self.raw.is_cached(at, len))
+    }
+
+    /// See [`Region::request`].
+    pub(crate) fn request(&self, offset: u64, len: usize) {
+        if let (false, Ok(at)) = (self.anonymous, usize::try_from(offset)) {
+            self.raw.request(at, len);
+        }
     }
 
     /// Bytes of address space.
@@ -586,6 +633,7 @@ pub struct PageMap {
     /// Set when a reader finds a corrupt page.
     suspect: AtomicBool,
     first_reads: AtomicUsize,
+    misses: RecentMisses,
 }
 
 #[derive(Debug, Default)]
@@ -636,6 +684,7 @@ impl PageMap {
     #[must_use]
     pub fn open(region: Box<dyn Region>, in_file: impl Iterator<Item = u64>) -> FileWriter {
         let memory = Arc::clone(region.memory());
+        let mut in_file = in_file.peekable();
         let pieces = (memory.reserved() / PAGE).div_ceil(PIECE);
         let map = Self {
             region,
@@ -646,12 +695,20 @@ impl PageMap {
             limbo: Mutex::default(),
             suspect: AtomicBool::new(false),
             first_reads: AtomicUsize::new(0),
+            // After a reboot, nothing is cached.
+            misses: RecentMisses::new(in_file.peek().is_some()),
         };
         for page in in_file {
             assert!(map.backed(page, 1), "a page beyond the end of the file");
             map.slot_for_writing(page).store(FILE, Ordering::Release);
         }
         FileWriter { map: Arc::new(map) }
+    }
+
+    /// The file's pages in the page cache.
+    #[inline]
+    pub(crate) fn cache(&self) -> PageCache<'_> {
+        PageCache::new(&*self.region, &self.misses)
     }
 
     /// Records that a reader found a corrupt page.

@@ -14,6 +14,7 @@ pub(crate) mod lock;
 pub mod map;
 pub mod marker;
 pub(crate) mod owner;
+pub(crate) mod page_cache;
 pub mod reserve;
 pub(crate) mod resident;
 pub mod throttle;
@@ -226,6 +227,16 @@ pub trait Region: Send + Sync + fmt::Debug {
     /// Whether this range can be read through the map without raising SIGBUS.
     fn is_readable(&self, offset: u64, len: u64) -> bool {
         self.memory().is_readable(offset, len)
+    }
+
+    /// Whether this range can be read without waiting for the disk. The result is only a hint.
+    fn is_cached(&self, offset: u64, len: usize) -> bool {
+        self.memory().is_cached(offset, len)
+    }
+
+    /// Starts to read this range into the page cache. A page fault would read its surroundings too.
+    fn request(&self, offset: u64, len: usize) {
+        self.memory().request(offset, len);
     }
 
     /// The map of the file.

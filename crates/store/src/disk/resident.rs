@@ -25,6 +25,15 @@ pub fn resident_bytes(path: &Path) -> u64 {
     kibibytes * 1024
 }
 
+/// The page faults of this process that waited for a disk. 0 without `/proc`, as on macOS.
+#[must_use]
+pub fn major_faults() -> u64 {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // Field 12 of proc_pid_stat(5). Field 2 is a name in parentheses, which may have any characters.
+    let field = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(9));
+    field.and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {

@@ -97,6 +97,7 @@ pub struct Metrics {
     pub applied_entries: Counter,
     pub rules: Gauge,
     pub snapshots: SnapshotMetrics,
+    pub page_cache: PageCacheMetrics,
     pub repaired_entries: Counter,
     pub lost_databases: Counter,
     pub digest_mismatches: Counter,
@@ -295,6 +296,7 @@ impl Metrics {
             applied_entries: counter("mmapd_raft_applied_entries_total", "Entries applied"),
             rules: gauge("mmapd_rules_version", "Active feature version"),
             snapshots: SnapshotMetrics::register(r),
+            page_cache: PageCacheMetrics::register(r),
             repaired_entries: counter(
                 "mmapd_log_repaired_entries_total",
                 "Corrupt log entries that were replaced with copies from a peer",
@@ -440,6 +442,30 @@ impl AlarmMetrics {
     pub fn set(&self, raised: &[Alarm]) {
         for (alarm, gauge) in &self.0 {
             gauge.set(u32::from(raised.contains(alarm)));
+        }
+    }
+}
+
+/// Waits for pages that were not in the page cache.
+#[derive(Clone, Debug)]
+pub struct PageCacheMetrics {
+    pub entry_misses: Counter,
+    pub read_misses: Counter,
+    pub major_faults: Counter,
+}
+
+impl PageCacheMetrics {
+    fn register(r: &Declare<'_>) -> Self {
+        let help = "Log entries and reads of one key that waited for uncached pages";
+        let misses = |by| r.counter("mmapd_mmap_cache_misses_total", help, &[("by", by)]);
+        Self {
+            entry_misses: misses("entry"),
+            read_misses: misses("read"),
+            major_faults: r.counter(
+                "mmapd_mmap_major_faults_total",
+                "Page faults that blocked a thread on the disk",
+                &[],
+            ),
         }
     }
 }

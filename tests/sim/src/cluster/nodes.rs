@@ -65,6 +65,7 @@ impl Sim {
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: self.plan.retain_bytes,
+            page_readers: 3,
             digest_entries: 64,
             history_age_us: 100_000,
             limits: self.plan.limits,
@@ -95,6 +96,9 @@ impl Sim {
         let core_options = self.core_options();
         let it = &mut self.nodes[node];
         it.has_files = true;
+        if self.plan.evictions {
+            it.disk.evict(&db_path());
+        }
         let disk: Arc<dyn Disk> = Arc::new(it.disk.clone());
         let parts = match open(disk, options) {
             Ok((parts, recovered)) => {
@@ -335,6 +339,9 @@ impl Sim {
             self.later(took, Happening::Sync { node, lifetime, job });
         }
         if let Some(job) = work.checkpoint {
+            if self.plan.evictions {
+                self.nodes[node].disk.evict(&db_path());
+            }
             let took = 1_000 + self.rng.below(30_000);
             self.later(took, Happening::Checkpoint { node, lifetime, job });
         }
@@ -345,6 +352,11 @@ impl Sim {
         if let Some(job) = work.spare {
             let took = 500 + self.rng.below(20_000);
             self.later(took, Happening::Spare { node, lifetime, job });
+        }
+        for job in work.page_jobs {
+            let slow = if self.chaos && self.rng.below(20) == 0 { 600_000 } else { 2_000 };
+            let took = 100 + self.rng.below(slow);
+            self.later(took, Happening::Pages { node, lifetime, job });
         }
         for transfer in work.snapshots {
             let Some(to) = self.reached(node, transfer.to) else {
@@ -364,6 +376,21 @@ impl Sim {
             let soon = 1 + self.rng.below(3_000);
             self.later(soon, Happening::Crash { node, lifetime });
         }
+    }
+
+    /// A reader ends. Some fail, and leave the pages to the core.
+    pub(super) fn read_pages(
+        &mut self,
+        node: usize,
+        job: engine::PageJob,
+    ) -> Result<(), Violation> {
+        let purpose = job.purpose;
+        if self.rng.below(4) == 0 {
+            self.report.failed_page_reads += 1;
+        } else {
+            job.run();
+        }
+        self.event(node, Event::PagesRead(purpose))
     }
 
     /// The next sync of this disk is a lie, and the power fails soon after.

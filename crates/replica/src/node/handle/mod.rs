@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStream;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 pub use handover::HandoverError;
@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) is_superseded: Arc<AtomicBool>,
     pub(super) published: Published,
+    /// One permit for each thread that may read pages for a client.
+    pub(super) page_readers: Arc<Semaphore>,
     pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,

@@ -63,6 +63,17 @@ impl From<ReadError> for WriteError {
 }
 
 impl Handle {
+    /// Reads a key's pages on another thread. Entries have their own readers, and never wait for these.
+    pub async fn read_pages(&self, view: View, key: Vec<u8>) {
+        telemetry::metrics::install().page_cache.read_misses.increment(1);
+        let permit = self.shared.page_readers.clone().acquire_owned().await;
+        let read = crate::tasks::spawn_blocking(move || {
+            view.read_pages(&[&key]);
+            drop(permit);
+        });
+        drop(read.await);
+    }
+
     /// The state to read from. While no node leads, a linearizable read waits until `timeout`. The
     /// accounts are at least as new as the view.
     pub async fn view(

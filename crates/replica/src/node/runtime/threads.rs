@@ -13,6 +13,8 @@
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
+//! Uncached pages are read by the blocking threads of the last two: for entries, and for clients.
+//!
 //! Any thread that submits a task may run a step of the node (see `executor.rs`), but only one
 //! thread at a time. A step takes the tasks from the inbox, passes them to the core and starts the
 //! actions that the core returns. It waits for none of them. The inbox is bounded: when it is full,
@@ -39,8 +41,8 @@ use crate::node::clock::{Clock, StepLimit};
 use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
 use engine::{
-    AccountsMirror, Actions, Alarm, Core, DefragJob, Event, Garbage, Measured, SnapshotTransfer,
-    Unavailable,
+    AccountsMirror, Actions, Alarm, Core, DefragJob, Event, Garbage, Measured, PageJob,
+    SnapshotTransfer, Unavailable,
 };
 use raft::types::NodeId;
 use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
@@ -572,6 +574,9 @@ impl NodeLoop {
             in_background(BackgroundJob::Defrag(Box::new(job)));
         }
         actions.garbage.drain(..).map(BackgroundJob::Drop).for_each(in_background);
+        while let Some(job) = actions.page_jobs.pop_front() {
+            self.read_pages(job);
+        }
         for transfer in actions.snapshots.drain(..) {
             let (peers, inbox) = (self.context.peers.clone(), self.context.inbox.clone());
             let recorder = self.context.recorder.clone();
@@ -595,6 +600,17 @@ impl NodeLoop {
                 drop(inbox.send(Task::Event(outcome)).await);
             });
         }
+    }
+
+    fn read_pages(&self, job: PageJob) {
+        telemetry::metrics::install().page_cache.entry_misses.increment(1);
+        let (inbox, purpose) = (self.context.inbox.clone(), job.purpose);
+        let _runtime = self.context.runtime.enter();
+        let read = tasks::spawn_blocking(|| job.run());
+        tasks::spawn(async move {
+            drop(read.await);
+            drop(inbox.send(Task::Event(Event::PagesRead(purpose))).await);
+        });
     }
 
     /// Publishes a new status if one is due, or if the role, the term or the leader has changed.

@@ -24,7 +24,7 @@ use mmapd_http::request::problem::{Advice, HttpError, etag};
 use mmapd_http::request::{accept, extract};
 use mmapd_http::response::value;
 use service::admission::{ByteShare, Slice};
-use service::reads::check_kept;
+use service::reads::{check_kept, pages_of};
 use service::{ApiError, Reader, RequestContext, admission};
 use state::{Conditions, KeyRange, Record, Tags, View};
 
@@ -108,6 +108,9 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     let options = reading.options(&context)?;
     let timeout = options.timeout;
     let view = reader.view(&context, options).await?;
+    if let Some(read) = pages_of(&context, &view, &key, timeout) {
+        read.await?;
+    }
     let lookup = KeyLookup { context, reader, head, key, conditions };
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await.map_err(HttpError);
