@@ -7,6 +7,7 @@ use archiver::{Observed, layout};
 
 use super::bucket::Route;
 use super::copy::ClusterCopy;
+use super::host::SimHost;
 use super::oracle::{Content, Object, Points, Volume};
 use super::{COPY, Sim};
 
@@ -149,8 +150,7 @@ impl Sim {
     pub(super) fn check_deletion(&mut self, route: &Route, names: &[String]) {
         let Some(began) = route.checked_us else { return };
         self.count("deletions");
-        let skew_ms = |machine: usize| self.nodes.get(machine).map(|it| it.skew_ms);
-        if self.leader().is_some_and(|leader| skew_ms(leader) < skew_ms(route.machine)) {
+        if self.surprises_slower_leader(route, names) {
             self.count("deletions under a successor with a slow clock");
         }
         self.archive.volume(&route.url, route.mount);
@@ -170,6 +170,22 @@ impl Sim {
             let why = format!("prunes {before:?} to {after:?}, but must retain {oldest} and later");
             self.violate(route.machine, &why);
         }
+    }
+
+    /// Whether a deletion removes a full backup that the leader has listed, and by its clock retains.
+    fn surprises_slower_leader(&mut self, route: &Route, names: &[String]) -> bool {
+        let mut existing = self.archive.volume(&route.url, route.mount).existing();
+        let has_full = existing.any(|(name, _)| name.starts_with("full/") && names.contains(name));
+        drop(existing);
+        let Some((leader, sender)) = self.leader().zip(self.nodes.get(route.machine)) else {
+            return false;
+        };
+        let has_listed = |SimHost { process, .. }: &SimHost| {
+            process.listed_us.get() > process.leads_since.get().1
+        };
+        has_full
+            && sender.skew_ms - self.nodes[leader].skew_ms > 10_000
+            && self.host(leader).is_some_and(has_listed)
     }
 
     /// An upload has committed entries, and goes where the settings as of its last entry say, or

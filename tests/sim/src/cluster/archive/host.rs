@@ -395,7 +395,7 @@ impl Host for SimHost {
     }
 
     async fn next_part(&self, backup: &mut Self::Backup) -> Result<Option<Vec<u8>>, Fault> {
-        if self.task.fails(50) {
+        if self.task.fails(if self.process.plan.retried_fulls { 3 } else { 50 }) {
             return Err(unavailable("full backup aborted"));
         }
         let (Snapshot { index, chain, .. }, numbers) = backup;

@@ -11,18 +11,24 @@ use crate::cluster::{Plan, Sim};
 use crate::seeds::archiving;
 
 /// The most seeds that a search may need.
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 200;
 /// Enough time for a check and a full backup.
 const STEP_US: u64 = 1_500_000;
 
 /// Fails if a seed breaks a promise, or if no seed has the situation.
 fn first_seed_with(situation: &str, sim: impl Fn(u64) -> Sim) {
+    first_seeds_with(1, situation, sim);
+}
+
+/// For a bug that does not show in every run that has its situation.
+fn first_seeds_with(count: usize, situation: &str, sim: impl Fn(u64) -> Sim) {
     let has_situation = |seed: &u64| {
         let report = sim(*seed).run().unwrap_or_else(|why| panic!("seed {seed}: {}", why.0));
         report.archive.count(situation) > 0
     };
-    let seed = (1..=SEEDS).find(has_situation).unwrap_or_else(|| panic!("no seed has {situation}"));
-    println!("{situation}: seed {seed}");
+    let seeds: Vec<_> = (1..=SEEDS).filter(has_situation).take(count).collect();
+    assert_eq!(seeds.len(), count, "too few seeds have {situation}");
+    println!("{situation}: seeds {seeds:?}");
 }
 
 /// A cluster that mostly keeps its leader. It runs until the latest start of a copy.
@@ -163,7 +169,7 @@ fn leader_may_refuse_a_new_url_while_a_copy_writes() {
 /// Without clients, the retry has the same entry, and therefore the same parts.
 #[test]
 fn late_deletion_spares_the_parts_of_a_retried_full_backup() {
-    first_seed_with("parts uploaded again", |seed| {
+    first_seeds_with(5, "parts uploaded again", |seed| {
         let plan = archiving(seed, |it| {
             (it.retried_fulls, it.late_deletions, it.is_encrypted) = (true, true, false);
         });
