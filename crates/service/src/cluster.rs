@@ -162,7 +162,9 @@ pub fn readiness(
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
     Err(match failed {
         Readiness::LeaderKnown => {
-            let hint = outage_hint(context).map(|it| format!(". {it}")).unwrap_or_default();
+            let hint = outage_hint(context)
+                .map(|it| format!(". {}", it.trim_end_matches('.')))
+                .unwrap_or_default();
             ApiError::NoCluster(format!("this node knows no leader{errors}{hint}"))
         }
         Readiness::CaughtUp => not_ready(format!("{name}: no{errors}")),

@@ -158,18 +158,44 @@ fn a_removed_voter_with_the_ca_key_adds_no_member() {
     wait("node 1 adopts it", || roster(&site, 0).members.contains_key(&9).then_some(()));
 }
 
-#[test]
-fn without_endorsements_no_message_leads_to_the_outdated_member() {
+const HOLD: &str = "--config ../hold.toml";
+
+/// Three members under a held upgrade, of which node 3 is stopped.
+fn held_upgrade() -> Site {
     quick_elections();
-    let hold = "--config ../hold.toml";
     let site = Site::new();
     site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
-    let mut site = site.bootstrap(1, hold);
-    site.start(1, &format!("join {} {hold}", site.join_token()));
-    join(&mut site, hold, &[1, 2, 3]);
+    let mut site = site.bootstrap(1, HOLD);
+    site.start(1, &format!("join {} {HOLD}", site.join_token()));
+    join(&mut site, HOLD, &[1, 2, 3]);
     site.ca_key(OUTDATED);
     stop_outdated(&mut site);
-    join(&mut site, hold, &[1, 2, 3, 4]);
+    site
+}
+
+#[test]
+fn a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
+    let mut site = held_upgrade();
+    join(&mut site, HOLD, &[1, 2, 3, 4]);
+    join(&mut site, HOLD, &[1, 2, 3, 4, 5]);
+    remove(&mut site, 2, &[1, 3, 4, 5]);
+    remove(&mut site, 1, &[3, 4, 5]);
+    wait("node 4 leads", || site.run("mmapctl leader --transfer 4").ok());
+    assert_has(&site.ok("mmapd recover --dir 2/data"), &["start it and check"]);
+
+    site.restart(OUTDATED);
+    let follower = format!("https://{}", site.places[4].1);
+    let recorded = || fs::read_to_string(site.path("2/data/tls/newer-members.json")).ok();
+    wait("node 3 records the follower", || recorded()?.find(&follower));
+    site.nodes[OUTDATED].stop();
+    site.nodes[3].kill();
+    site.fails(&format!("{RECOVER} --dir 2/data"), "first try to rejoin");
+}
+
+#[test]
+fn without_endorsements_no_message_leads_to_the_outdated_member() {
+    let mut site = held_upgrade();
+    join(&mut site, HOLD, &[1, 2, 3, 4]);
     remove(&mut site, 2, &[1, 3, 4]);
     site.ok("mmapctl put meanwhile 1");
     site.nodes[0].kill();

@@ -53,13 +53,12 @@ impl OldCluster {
         let found: BTreeMap<_, _> = addresses.keys().copied().zip(responses).collect();
         let name = |id: NodeId| format!("node {} at {}", id.0, addresses[&id]);
         if let Some((id, why)) = self.data.objection(&found) {
-            let mut message = format!("{} {}", name(id), explain(why));
-            if why == Objection::MayBeNewer && self.newer.contains_key(&id) {
-                message += ". It joined after this node's data ends, so first try to restore the \
-                            quorum: replace this node's tls/roster.json with that member's, and \
-                            start this node";
-            }
-            return Err(Fatal::failure(message));
+            let (cause, remedy) = explain(why);
+            let first = self
+                .roster_remedy(id, why)
+                .map(|it| format!("{it}. Otherwise, "))
+                .unwrap_or_default();
+            return Err(Fatal::failure(format!("{} {cause}; {first}{remedy}", name(id))));
         }
         let describe = |(id, found): (NodeId, OldMember)| match found {
             OldMember::Silent(why) if self.newer.contains_key(&id) => {
@@ -71,7 +70,33 @@ impl OldCluster {
                 ("member", format!("{} is running, and has no newer writes; stop it", name(id)))
             }
         };
-        Ok(found.into_iter().map(describe).collect())
+        let is_alone =
+            !found.is_empty() && found.values().all(|it| matches!(it, OldMember::Silent(_)));
+        let note = "if this node was stopped while members changed, they may run at other addresses; \
+                    start it and check `mmapctl health` first";
+        let note = (is_alone && self.data.survivor.is_some() && self.newer.is_empty())
+            .then(|| ("note", note.into()));
+        Ok(found.into_iter().map(describe).chain(note).collect())
+    }
+
+    /// What to try first, if an outdated roster may be the only obstacle to a quorum.
+    fn roster_remedy(&self, id: NodeId, why: Objection) -> Option<&'static str> {
+        match why {
+            Objection::HasQuorum | Objection::MayBeNewer if self.newer.contains_key(&id) => Some(
+                "it joined after this node's data ends, so first try to rejoin: replace this node's \
+                 tls/roster.json with that member's, and start this node",
+            ),
+            Objection::UnknownState if self.roster.is_some() && self.data.survivor.is_some() => {
+                Some(
+                    "if its tls/roster.json has a lower version than this node's, stop it, copy this \
+                 node's file there, and start both nodes",
+                )
+            }
+            Objection::HasSuccessor
+            | Objection::HasQuorum
+            | Objection::MayBeNewer
+            | Objection::UnknownState => None,
+        }
     }
 
     fn addresses(&self) -> BTreeMap<NodeId, String> {
@@ -109,24 +134,25 @@ impl OldCluster {
     }
 }
 
-/// The rest of a sentence about the member.
-fn explain(objection: Objection) -> &'static str {
+/// The rest of a sentence about the member, and the remedy.
+fn explain(objection: Objection) -> (&'static str, &'static str) {
     match objection {
         Objection::HasSuccessor => {
-            "already belongs to this cluster's successor; join that with an empty directory"
+            ("already belongs to this cluster's successor", "join that with an empty directory")
         }
-        Objection::HasQuorum => {
-            "responds, and the cluster still has a quorum; start its stopped nodes, and replace \
-             the lost ones as docs/members.md describes"
-        }
-        Objection::MayBeNewer => {
-            "may have newer writes; stop it, print the plan there too, and recover the node \
-             whose last entry has the higher term, then index"
-        }
-        Objection::UnknownState => {
-            "is running, but does not tell this machine its state; if its cluster has no \
-             quorum, stop it, print the plan there too, and recover the node whose last entry has \
-             the higher term, then index. To test a recovery, pass --rehearse"
-        }
+        Objection::HasQuorum => (
+            "responds, and the cluster still has a quorum",
+            "start its stopped nodes, and replace the lost ones as docs/members.md describes",
+        ),
+        Objection::MayBeNewer => (
+            "may have newer writes",
+            "stop it, print the plan there too, and recover the node whose data ends at the higher \
+             term, then entry",
+        ),
+        Objection::UnknownState => (
+            "is running, but does not tell this machine its state",
+            "if its cluster has no quorum, stop it, print the plan there too, and recover the node \
+             whose data ends at the higher term, then entry. To test a recovery, pass --rehearse",
+        ),
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct ArchivePlan {
     pub(crate) copies: bool,
     /// Operators change the URL and the recipients, disable backups and request full backups.
     pub(crate) operators: bool,
-    /// Half of the responses to stored manifests are lost, so full backups are retried.
+    /// Half of the responses to stored manifests are lost, and many full backups abort, so they are retried.
     pub(crate) retried_fulls: bool,
     /// Half of the deletions time out, and take effect later.
     late_deletions: bool,
