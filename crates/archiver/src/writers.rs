@@ -18,9 +18,15 @@ pub(crate) struct Extent {
     pub(crate) chain: u64,
 }
 
-/// The objects to compare with the cluster's log.
-pub(crate) fn newest_extents(inventory: &Inventory) -> Vec<Extent> {
-    let segments = inventory.segments.iter().rev().take(COMPARED);
+/// The objects to compare with the cluster's log: the newest ones, and segments that overlap.
+///
+/// A copy whose volume is mounted between two checks uploads without a claim. If that copy has fewer
+/// entries, its segments are not among the newest.
+pub(crate) fn extents_to_compare(inventory: &Inventory) -> Vec<Extent> {
+    let newest = inventory.segments.iter().rev();
+    let neighbours = newest.clone().zip(newest.clone().skip(1)).skip(COMPARED - 1);
+    let overlapping = neighbours.filter(|(later, earlier)| later.first <= earlier.last);
+    let segments = newest.take(COMPARED).chain(overlapping.take(COMPARED).flat_map(<[_; 2]>::from));
     let segments = segments.map(|it| Extent { first: it.first, last: it.last, chain: it.chain });
     let fulls = inventory.fulls.iter().rev().take(COMPARED).map(|full| &full.manifest);
     let fulls = fulls.map(|it| Extent { first: it.index, last: it.index, chain: it.chain });
@@ -64,7 +70,22 @@ pub(crate) fn doubtful_from(inventory: &Inventory, record: &Record, applied: u64
 mod tests {
     use super::*;
     use crate::inventory::tests::example;
-    use crate::layout::{Claim, Note};
+    use crate::layout::{Claim, Note, Segment, name};
+
+    #[test]
+    fn an_overlapping_segment_is_compared_however_old_it_is() {
+        let segment = |first: u64, last: u64, chain: u64| {
+            let stem = format!("log/{first:020}-{last:020}-0-{chain:016x}");
+            Segment::parse(&name(&stem, b"", ""), 1).unwrap()
+        };
+        for first in 1..=80 {
+            let own = (1..=40).map(|nth| segment(2 * nth - 1, 2 * nth, 1));
+            let segments = own.chain([segment(first, first, 2)]).collect();
+            let compared = extents_to_compare(&Inventory { segments, ..Inventory::default() });
+            assert!(compared.iter().any(|it| it.chain == 2), "entry {first}");
+            assert!(compared.len() <= COMPARED + 2);
+        }
+    }
 
     #[test]
     fn a_foreign_claim_forks_a_writer_and_outdates_a_cluster_that_has_just_started() {

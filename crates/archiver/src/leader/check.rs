@@ -188,7 +188,7 @@ impl<H: Host> Round<'_, H> {
 
     async fn judge(&self, found: &Inventory) -> Option<Halt> {
         let mut foreign = Vec::new();
-        for extent in writers::newest_extents(found) {
+        for extent in writers::extents_to_compare(found) {
             let is_ahead = extent.last > self.seen.applied;
             if is_ahead || self.host.chain(extent.last).await.is_some_and(|own| own != extent.chain)
             {
