@@ -299,7 +299,7 @@ impl Allocator {
         let continues = self.find(self.next, self.limit.min(self.next + pages), pages);
         let least = pages.max(self.extent_min);
         let failed = self.failed.filter(|it| it.pages <= least);
-        let start = failed.map_or(0, |it| it.end.saturating_sub(least));
+        let start = failed.map_or(0, |it| it.end.saturating_sub(least - 1));
         let found = continues
             .or_else(|| self.find(self.next.max(start), self.limit, least))
             .or_else(|| self.find(start, self.limit.min(self.next + least), least));
