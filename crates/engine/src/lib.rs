@@ -12,7 +12,6 @@ mod accounts;
 mod archive_log;
 mod backlog;
 pub mod bootstrap;
-pub mod cluster_number;
 mod core;
 pub mod data_dir;
 mod forwarding;
@@ -29,7 +28,7 @@ mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::duplicate::refuse_duplicate;
-pub use self::core::page_reads::{PageJob, PagesFor};
+pub use self::core::page_job::{PageJob, PagesFor};
 pub use self::core::sweep::HistoryLimits;
 pub use self::core::{Core, CoreOptions, StepTimer, peak_dirty_bytes};
 pub use accounts::AccountsMirror;

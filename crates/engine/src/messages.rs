@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
-use super::core::page_reads::{PageJob, PagesFor};
+use super::core::page_job::{PageJob, PagesFor};
 use super::membership::{MemberChange, MembershipError, TransferError};
 use crate::write::WriteResult;
 use raft::message::SnapshotMeta;

@@ -146,7 +146,7 @@ mod tests {
             (4, 40, 7, 10, 5, Ok(true)),
             (4, 40, 7, 10, 6, Err(Denial::HasLostEntries)),
         ] {
-            let cluster = cluster.to_string();
+            let cluster = ClusterId(cluster).to_string();
             let data = Some(StoredData { cluster, commit, chain: Some(chain) });
             let applicant = Applicant { id, url: String::new(), incarnation, promote: true, data };
             assert_eq!(applicant.judge(&leader), expected, "{applicant:?}");

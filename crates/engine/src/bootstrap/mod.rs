@@ -12,6 +12,7 @@
 mod agree;
 mod auto_join;
 mod automatic;
+pub mod cluster_number;
 mod initial_member;
 mod old_members;
 mod recovery;

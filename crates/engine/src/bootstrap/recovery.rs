@@ -41,10 +41,10 @@ pub struct RecoveryReport {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReportedData {
-    #[serde(with = "crate::cluster_number")]
+    #[serde(with = "super::cluster_number")]
     pub cluster: ClusterId,
     /// The clusters from which it was restored.
-    #[serde(with = "crate::cluster_number::list")]
+    #[serde(with = "super::cluster_number::list")]
     pub ancestors: Vec<ClusterId>,
     /// The last restored entry of each ancestor. Release 0.5.0 does not report them.
     #[serde(default)]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::page_reads::is_cached;
+use super::page_job::is_cached;
 use raft::types::{Index, LogId};
 use state::{Limits, Request};
 use store::db::defrag::DefragCopy;

@@ -9,41 +9,15 @@ use std::collections::BTreeMap;
 
 use super::Core;
 use super::defrag_job::APPLY_BATCH;
+use super::page_job::{PageJob, PagesFor, is_cached, is_predictable};
 use crate::messages::Actions;
 use raft::types::Index;
-use state::{Command, Limits, Request};
-use store::{Entry, Probe, Published, Snapshot};
+use state::{Limits, Request};
+use store::{Entry, Probe, Snapshot};
 
 /// After this multiple of `active_ticks`, the core reads a job's pages itself. If the disk hangs, the
 /// core then hangs too, and another node becomes the leader.
 const PATIENCE: u64 = 5;
-
-/// What a [`PageJob`] reads for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PagesFor {
-    /// A committed entry.
-    Entry(Index),
-    /// The sweep that the leader is about to propose. No entry waits for it.
-    NextSweep,
-}
-
-/// Reads the pages of one request into the page cache.
-#[derive(Debug)]
-pub struct PageJob {
-    pub purpose: PagesFor,
-    request: Request,
-    time_ms: u64,
-    limits: Limits,
-    published: Published,
-}
-
-impl PageJob {
-    /// Blocks on the disk. Errors are left to the core, which reads the same pages.
-    pub fn run(self) {
-        let lookups = |probe: &Probe<'_>| self.request.probe(probe, self.time_ms, &self.limits);
-        store::read_pages(&|| self.published.snapshot(), &lookups);
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pages {
@@ -54,23 +28,6 @@ enum Pages {
 /// What is known about the pages of the next entries. It is empty while the store is cached.
 #[derive(Debug, Default)]
 pub(super) struct PageReads(BTreeMap<PagesFor, Pages>);
-
-/// What a sweep removes depends on all entries before it.
-fn is_predictable(base: &Snapshot, entry: &Entry, request: &Request) -> bool {
-    !matches!(request.command, Command::Sweep(_))
-        || base.state().applied.index.next() == entry.id.index
-}
-
-/// Whether an entry can be expected to apply without waiting for the disk.
-pub(super) fn is_cached(
-    base: &Snapshot,
-    entry: &Entry,
-    request: &Request,
-    limits: &Limits,
-) -> bool {
-    is_predictable(base, entry, request)
-        && !base.would_block(|probe| request.probe(probe, entry.time_ms, limits))
-}
 
 impl PageReads {
     /// Whether to apply this entry now.

@@ -20,7 +20,7 @@ pub struct RestoreNote {
     /// The command or setting that caused the restore.
     pub author: String,
     /// The cluster that was backed up.
-    #[serde(with = "engine::cluster_number")]
+    #[serde(with = "engine::bootstrap::cluster_number")]
     pub source: ClusterId,
     /// The source's last restored entry.
     pub revision: u64,
