@@ -181,6 +181,9 @@ ROWS = {
               (metric("mmapd_mmap_resident_bytes"), "{{file}}, {{instance}}")),
         graph("Address space", "bytes", "Virtual address space of memory maps, mostly not resident.",
               (metric("mmapd_mmap_mapped_bytes"), "{{file}}, {{instance}}")),
+        graph("Page cache misses", "ops", "Waits for pages on disk. Frequent if the working set exceeds memory.",
+              (rate("mmapd_mmap_cache_misses_total", "instance, by"), "{{by}}, {{instance}}"),
+              (rate("mmapd_mmap_major_faults_total", NODE), "major faults, {{instance}}")),
     ],
     "Corruption": [
         graph("Corruption", "none", "In the last hour. Investigate any nonzero value.",
