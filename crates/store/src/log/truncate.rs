@@ -18,10 +18,12 @@ impl Log {
     /// Drops the segments whose entries all have an index of at most `upto`, and leaves their files to
     /// [`Log::remove_obsolete`]. Returns the entry before the new first one, or `None` if no segment
     /// could be dropped.
-    pub fn truncate_log(&mut self, upto: Index) -> Option<LogId> {
-        // The chain hash of the entry before the first one must be known.
+    pub fn truncate_log(&mut self, mut upto: Index) -> Option<LogId> {
+        // The entry before the first one must have a known chain hash, and no later segment may have
+        // replaced it.
         let keep = self.segments.iter().rposition(|SegmentFile { header, .. }| {
-            header.prev.index <= upto && header.prev_chain.is_some()
+            upto = upto.min(header.prev.index);
+            header.prev.index == upto && header.prev_chain.is_some()
         });
         let Some(keep @ 1..) = keep else { return None };
         let header = self.segments[keep].header;

@@ -415,6 +415,16 @@ fn a_leader_supersedes_damaged_entries() {
         assert_eq!((found.last, log.damaged(), found.amnesia), (id, left, None));
         salvage(&mut log, &want.log, &mut Rng::new(2)).unwrap();
         assert_eq!(log.chain_at(Index(hurt_at)).is_some(), hurt_at <= first);
+        // The headers of older segments name entries that were replaced.
+        for index in (first + 1..=40).map(Index) {
+            log.stage_own(LogId { index, ..id }, EntryKind::Command, b"", 5);
+        }
+        let job = log.write(IoToken(2)).unwrap().unwrap();
+        log.synced(job.run().unwrap());
+        for upto in (1..=40).map(Index) {
+            let base = log.truncate_log(upto).unwrap_or_default();
+            assert!(base.index < id.index || base.term == id.term, "{base:?} was replaced");
+        }
     }
 }
 
