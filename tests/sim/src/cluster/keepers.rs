@@ -47,7 +47,8 @@ impl Sim {
         let command = match kept {
             // Nobody else asks for this id. A repetition is told that the lease exists.
             Keeper { lease: 0, .. } => Command::Grant { id: 1_000_001 + keeper as u64, ttl_ms },
-            Keeper { token: None, lease, .. } if keeper == 0 => {
+            // Asking for the lock does not renew the lease.
+            Keeper { token: None, lease, .. } if keeper == 0 && !is_due => {
                 let (name, owner) = (Bytes::from_static(b"kept"), String::new());
                 Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
             }
