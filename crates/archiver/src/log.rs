@@ -62,7 +62,11 @@ async fn upload<H: Host>(
 ) -> Result<(), Fault> {
     // A follower has its permit from the leader, which may have checked another volume.
     if permit.term.is_none() && permit.target.recipients.is_empty() {
-        let listed = permit.bucket.list_in("parts", None).await?;
+        let mut listed = permit.bucket.list_in("parts", None).await?;
+        // Listing a long log takes too long for a shutdown, so the parts decide if there are any.
+        if listed.is_empty() {
+            listed = permit.bucket.list_in("log", None).await?;
+        }
         if Inventory::new(listed, Default::default(), &Default::default()).is_encrypted() {
             return Err(Fault::encrypted_archive());
         }
