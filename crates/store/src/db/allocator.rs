@@ -13,7 +13,7 @@
 //!
 //! Under heavy writes the file grows although it has free pages, because small holes cost a write each.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::{Arc, Weak};
 
@@ -157,15 +157,29 @@ pub(crate) struct Allocator {
     step: u64,
     /// Holes of fewer pages are skipped. See [`EXTENT_MIN`].
     extent_min: u64,
-    /// Without it, a growing file would be searched completely before each step.
-    failed: Option<FailedSearch>,
+    searched: Searched,
 }
 
-/// No hole of `pages` pages lies below `end`. It is forgotten when pages become free.
-#[derive(Clone, Copy, Debug)]
-struct FailedSearch {
-    pages: u64,
-    end: u64,
+/// For each length, the page below which no hole has that length. Without it, each search for a rare
+/// length would cover most of the file.
+#[derive(Debug, Default)]
+struct Searched(BTreeMap<u64, u64>);
+
+impl Searched {
+    /// The first page at which a hole of `pages` pages may begin.
+    fn start(&self, pages: u64) -> u64 {
+        let end = self.0.range(..=pages).map(|(_, end)| *end).max();
+        end.unwrap_or(0).saturating_sub(pages - 1)
+    }
+
+    fn record(&mut self, pages: u64, end: u64) {
+        self.0.retain(|longer, its_end| *longer < pages || *its_end > end);
+        self.0.entry(pages).or_insert(end);
+    }
+
+    fn forget_from(&mut self, page: u64) {
+        self.0.values_mut().for_each(|end| *end = page.min(*end));
+    }
 }
 
 impl Allocator {
@@ -187,7 +201,7 @@ impl Allocator {
             capacity,
             step,
             extent_min: 1,
-            failed: None,
+            searched: Searched::default(),
         }
     }
 
@@ -253,7 +267,7 @@ impl Allocator {
                 self.pinned.push(Arc::downgrade(&old));
             }
         }
-        self.failed = None;
+        self.searched = Searched::default();
         self.pinned.retain(|old| old.strong_count() > 0);
     }
 
@@ -298,11 +312,7 @@ impl Allocator {
     fn next_fit(&mut self, pages: u64) -> Option<u64> {
         let continues = self.find(self.next, self.limit.min(self.next + pages), pages);
         let least = pages.max(self.extent_min);
-        let failed = self.failed.filter(|it| it.pages <= least);
-        let start = failed.map_or(0, |it| it.end.saturating_sub(least - 1));
-        let found = continues
-            .or_else(|| self.find(self.next.max(start), self.limit, least))
-            .or_else(|| self.find(start, self.limit.min(self.next + least), least));
+        let found = continues.or_else(|| self.search(least));
         if found.is_none() && least > pages && !self.may_grow_for_extents() {
             self.extent_min -= 1;
             return self.next_fit(pages);
@@ -313,17 +323,26 @@ impl Allocator {
                 let first = self.limit;
                 let limit = (first + pages).next_multiple_of(self.step).min(self.capacity);
                 if first + pages > limit {
-                    // A pinned checkpoint may have been dropped since the failed search.
-                    self.failed.take()?;
-                    return self.next_fit(pages);
+                    // A pinned checkpoint may have been dropped since the earlier searches.
+                    self.searched = Searched::default();
+                    return self.search(pages).inspect(|first| self.next = first + pages);
                 }
-                self.failed = failed.or(Some(FailedSearch { pages: least, end: self.limit }));
                 self.limit = limit;
                 first
             }
         };
         self.next = first + pages;
         Some(first)
+    }
+
+    /// The next hole of `pages` pages. At the end of the file, the search wraps around.
+    fn search(&mut self, pages: u64) -> Option<u64> {
+        let start = self.searched.start(pages);
+        self.find(self.next.max(start), self.limit, pages).or_else(|| {
+            let found = self.find(start, self.limit.min(self.next + pages), pages);
+            self.searched.record(pages, found.unwrap_or(self.limit));
+            found
+        })
     }
 
     fn may_grow_for_extents(&self) -> bool {
@@ -362,8 +381,8 @@ impl Allocator {
     }
 
     fn note_free(&mut self, page: u64) {
-        if self.failed.is_some_and(|it| page < it.end) && self.is_free(page) {
-            self.failed = None;
+        if self.is_free(page) {
+            self.searched.forget_from(page);
         }
     }
 
@@ -423,6 +442,18 @@ mod tests {
         assert_eq!([space.allocate(8), space.allocate(8)], [Some(0), Some(24)]);
         space.clear_live(0, 8);
         assert_eq!([space.allocate(8), space.allocate(8)], [Some(0), None]);
+    }
+
+    #[test]
+    fn a_search_that_wraps_around_skips_what_earlier_ones_have_covered() {
+        let mut space = Allocator::new(Bitmap::default(), 64, 1000, 8);
+        space.allocate(64);
+        space.untake(40, 2);
+        assert_eq!([space.allocate(2), space.allocate(8)], [Some(40), Some(64)]);
+        // Only a search from the start can find this hole.
+        space.clear_live(0, 8);
+        space.untake(30, 3);
+        assert_eq!([space.allocate(3), space.allocate(1)], [Some(30), Some(0)]);
     }
 
     #[test]
