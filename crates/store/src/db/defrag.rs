@@ -113,6 +113,8 @@ impl Db {
         new.options = self.options.clone();
         new.generation = self.generation + 1;
         new.publish_as(self.published());
+        new.newest = self.newest.clone();
+        new.newest.set(&new.map, &new.durable);
         std::mem::replace(self, new)
     }
 }

@@ -25,7 +25,7 @@ impl FileCheckpoint {
     }
 }
 
-/// Follows the checkpoints of one file.
+/// Follows the checkpoints of a database, also into a file that replaces it.
 #[derive(Clone, Debug)]
 pub(crate) struct NewestCheckpoint(Arc<ArcSwap<FileCheckpoint>>);
 

@@ -9,6 +9,7 @@
 //! * Pages that are written during the pass may be left to the next one.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
 use super::scrub::{Finding, ScrubProgress, is_lost};
 use crate::db::Tree;
@@ -26,7 +27,7 @@ const _: () = assert!((Tree::Kv as usize) < Tree::Replaced as usize);
 pub(super) struct DbScrub {
     newest: NewestCheckpoint,
     /// The checkpoint that `todo` refers to. `None` before the first step.
-    seq: Option<u64>,
+    checkpoint: Option<Weak<FileCheckpoint>>,
     /// The number of the current tree's root.
     tree: usize,
     /// The tree's keys from this one on have been read.
@@ -49,7 +50,7 @@ impl DbScrub {
     pub(super) fn new(newest: NewestCheckpoint) -> Self {
         Self {
             newest,
-            seq: None,
+            checkpoint: None,
             tree: 0,
             passed: None,
             todo: Vec::new(),
@@ -60,10 +61,11 @@ impl DbScrub {
     /// Reads until `done` has `budget` bytes, but at least until the position has advanced.
     pub(super) fn step(&mut self, budget: u64, done: &mut ScrubProgress) -> Result<(), StoreError> {
         let pinned = self.newest.pin();
-        if self.seq.is_none() {
+        if self.checkpoint.is_none() {
             self.read_meta_and_bitmap(&pinned, done)?;
         }
-        if self.seq.replace(pinned.meta.seq) != Some(pinned.meta.seq) {
+        let previous = self.checkpoint.replace(Arc::downgrade(&pinned));
+        if previous.is_none_or(|it| it.as_ptr() != Arc::as_ptr(&pinned)) {
             self.start_at_root(&pinned.meta);
         }
         while self.tree < pinned.meta.roots.len() {
@@ -100,6 +102,7 @@ impl DbScrub {
         pinned: &FileCheckpoint,
         done: &mut ScrubProgress,
     ) -> Result<(), StoreError> {
+        // A single transfer may fail.
         if !meta_is_whole(pinned, done)? && !meta_is_whole(pinned, done)? {
             let file = pinned.map.name().to_owned();
             done.findings.push(Finding::Meta { file, slot: pinned.meta.slot() });

@@ -386,6 +386,24 @@ fn a_pass_under_faster_writes_ends_pins_nothing_and_follows_a_moved_value() {
     }
 }
 
+/// Otherwise the old file would keep its disk space for hours.
+#[test]
+fn a_pass_continues_in_the_file_that_replaces_the_database() {
+    let (mut store, _) = filled(8);
+    let mut scrub = store.scrub();
+    while scrub.step(1).unwrap().db_bytes == 0 {}
+    let needle = b"a needle".repeat(PAGE / 4);
+    let mut txn = store.db.begin();
+    txn.put(Tree::Replaced, b"old", &needle).unwrap();
+    txn.commit().unwrap();
+    let copy = store.db.begin_defragment().run(&store::disk::throttle::Unthrottled).unwrap();
+    store.db.adopt(copy).unwrap();
+    let page = on_disk(&store, &db_path()).chunks(PAGE).position(|it| *it == needle[..PAGE]);
+    let page = page.unwrap() as u64;
+    store.sim.rot(&db_path(), page * PAGE as u64, 0);
+    assert_eq!(finish(&mut scrub), [Finding::Db { file: "/db".into(), page, pages: 2 }]);
+}
+
 #[test]
 fn a_store_that_lost_power_is_not_accused() {
     for seed in 0..50 {
