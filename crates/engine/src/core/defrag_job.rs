@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use super::page_job::is_cached;
 use raft::types::{Index, LogId};
@@ -166,6 +167,27 @@ impl DefragJob {
     }
 }
 
+/// The throttle of a copy that is a whole checkpoint behind. If it rested, it would never catch up with
+/// clients that use more of the disk than its share. Its pieces stay short, and so do the log's waits.
+#[derive(Debug)]
+struct WithoutRests<'a>(&'a dyn Throttle);
+
+impl Throttle for WithoutRests<'_> {
+    fn rest(&self, _: Duration) {}
+
+    fn sync_every(&self) -> u64 {
+        self.0.sync_every()
+    }
+
+    fn use_reserve(&self) -> bool {
+        self.0.use_reserve()
+    }
+
+    fn is_ending(&self) -> bool {
+        self.0.is_ending()
+    }
+}
+
 /// Applies the next batch of the missing entries. Returns `false` if the log no longer has them.
 fn catch_up(
     copy: &mut Db,
@@ -177,16 +199,16 @@ fn catch_up(
 ) -> Result<bool, StoreError> {
     let last = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
     // This entry's pages were read, so it is applied whatever the page cache has.
-    let mut read_for = Index(0);
+    let mut read_for = None;
     while copy.state().applied.index.0 < last {
         if throttle.is_ending() {
             return Err(StoreError::Ended);
         }
         let first = copy.state().applied.index.next();
         let group = first.0..=last.min(first.0 + GROUP - 1);
-        let upto = Index(if read_for.0 == 0 { last } else { *group.end() });
+        let upto = Index(if read_for.is_none() { last } else { *group.end() });
         let is_ready: IsReady<'_> = &|base, entry, request| {
-            entry.id.index == read_for || is_cached(base, entry, request, limits)
+            Some(entry.id.index) == read_for || is_cached(base, entry, request, limits)
         };
         let is_enough = &mut |work| work >= apply_budget(limits);
         let Some(outcomes) = apply_batch(copy, log, upto, limits, is_ready, is_enough)? else {
@@ -194,10 +216,10 @@ fn catch_up(
         };
         if outcomes.is_empty() {
             read_pages(copy, group.map_while(|index| log.entry(Index(index))), limits);
-            read_for = first;
+            read_for = Some(first);
         }
         if copy.dirty_bytes() >= dirty_max {
-            checkpoint(copy, throttle)?;
+            checkpoint(copy, &WithoutRests(throttle))?;
         }
     }
     Ok(true)
