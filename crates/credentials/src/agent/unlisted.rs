@@ -45,6 +45,22 @@ impl NewerMembers {
         }
     }
 
+    /// Records the newer members in an offered roster that was rejected. While they have a leader,
+    /// only that contacts this node.
+    pub fn record_offer(
+        &mut self,
+        roster: &Roster,
+        offered: &Roster,
+        allows_url: impl Fn(&str) -> bool,
+    ) {
+        for (id, member) in &offered.members {
+            if offered.cluster == roster.cluster && allows_url(&member.url) {
+                let (url, roster_version) = (member.url.clone(), Some(offered.version));
+                self.record(roster, *id, NewerMember { url, roster_version });
+            }
+        }
+    }
+
     /// Forgets the members that `roster` lists or has removed.
     pub fn prune(&mut self, roster: &Roster) {
         let members = self.newer_than(roster).map(|(id, it)| (id, it.clone())).collect();

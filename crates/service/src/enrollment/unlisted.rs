@@ -40,30 +40,16 @@ pub fn admit_offer(
     Ok(key.clone())
 }
 
-/// Records the newer members in a rejected roster. While they have a leader, only that contacts this node.
-fn note_members(context: &RequestContext, own: &Roster, offered: &Roster) {
-    if offered.cluster != own.cluster {
-        return;
-    }
-    let mut newer = context.unlisted_peers.newer_members();
-    for (id, member) in &offered.members {
-        if context.config.allows_url(&context.certificates, &member.url)
-            && settings::url_problem(&member.url).is_none()
-        {
-            let member =
-                NewerMember { url: member.url.clone(), roster_version: Some(offered.version) };
-            newer.record(own, *id, member);
-        }
-    }
-}
-
 /// Passes a valid offer to the agent, which decides whether to adopt it.
 pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(), ApiError> {
     // The roster may have changed while the body was read.
     let access = context.access.current();
     let roster = access.roster().ok_or(EnrollmentError::NoCa)?;
     if let Err(error) = roster.verify_offer::<PrivateKey>(context.handle.id(), &offer) {
-        note_members(context, roster, &offer.roster);
+        context.unlisted_peers.newer_members().record_offer(roster, &offer.roster, |url| {
+            context.config.allows_url(&context.certificates, url)
+                && settings::url_problem(url).is_none()
+        });
         if admission::sample("roster offers", Duration::from_mins(1)).is_some() {
             let client = context.origin.address.map(|it| it.to_string());
             telemetry::log!(

@@ -2,6 +2,7 @@
 
 use credentials::agent::{NewerMember, NewerMembers};
 use credentials::pki::{Roster, RosterOffer, SigningKey};
+use raft::types::NodeId;
 
 use super::id_of;
 use super::pki::SimKey;
@@ -67,13 +68,26 @@ impl Sim {
         let is_connected =
             self.reaches(from, node) && server.trusts(client) && client.trusts(server);
         let offer = RosterOffer { sender: client.key.public(), roster };
-        if is_connected
-            && !has_leader
-            && self.plan.lies != Some(Lie::RosterOffer)
-            && !server.lists(client)
-            && server.roster.verify_offer::<SimKey>(id_of(node).0, &offer).is_ok()
+        if !is_connected
+            || has_leader
+            || self.plan.lies == Some(Lie::RosterOffer)
+            || server.lists(client)
         {
+            return;
+        }
+        if server.roster.verify_offer::<SimKey>(id_of(node).0, &offer).is_ok() {
             self.machine(node).offer = Some(offer);
+            return;
+        }
+        let mut newer = NewerMembers::default();
+        newer.record_offer(&server.roster, &offer.roster, |_| true);
+        let is_asked = |id: u64| {
+            server.roster.members.contains_key(&id)
+                || newer.newer_than(&server.roster).any(|it| it.0 == id)
+        };
+        let is_missed = |id: &NodeId| offer.roster.members.contains_key(&id.0) && !is_asked(id.0);
+        if let Some(missed) = self.ruling().members().into_iter().find(is_missed) {
+            self.wrong = Some(format!("a recovery on {} would not ask {missed}", id_of(node)));
         }
     }
 }
