@@ -143,7 +143,7 @@ impl From<DefragRequestError> for ApiError {
     fn from(error: DefragRequestError) -> Self {
         match error {
             DefragRequestError::Refused(DefragError::Busy) => {
-                Self::Conflict("a compaction is already running".into())
+                Self::Conflict("a compaction (defragmentation) is already running; it continues even if its client has timed out".into())
             }
             DefragRequestError::Refused(DefragError::Superseded) => {
                 Self::Conflict("a snapshot replaced the database during the compaction".into())
