@@ -15,11 +15,19 @@ use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
+/// A defragmentation renames the file `hold` to `held`, and waits until that is removed.
 const SLOW_DISK: &str = r#"
+#include <stdio.h>
+#include <string.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 int madvise(void *start, size_t len, int advice) {
     if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
+    char thread[16];
+    prctl(PR_GET_NAME, thread);
+    if (advice == 22 && strcmp(thread, "compact") == 0 && rename("hold", "held") == 0)
+        while (access("held", F_OK) == 0) usleep(20000);
     return syscall(SYS_madvise, start, len, advice);
 }"#;
 
@@ -101,6 +109,12 @@ fn reads_overwrites_and_compactions_read_little_more_than_their_values() {
         }
     });
     assert_reads("overwrites", "entry", &|| assert!(write_values(node, every_tenth(3)) > revision));
+    assert_reads("Txns that may return the old value", "read", &|| {
+        for key in every_tenth(4).map(|number| format!("{number:04}")) {
+            let txn = json!({"success": [{"request_put": {"key": key}}], "failure": [{"request_range": {"key": key}}]});
+            assert_eq!(gateway(node.addr, "kv/txn", txn).unwrap()["succeeded"], true);
+        }
+    });
     assert_reads("Compact", "entry", &|| {
         gateway(node.addr, "kv/compaction", json!({"revision": revision, "physical": true}))
             .unwrap();
@@ -172,6 +186,30 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
     }
     assert!(start.elapsed().as_secs() >= 6, "the pages must take longer than an election");
     assert_eq!(cluster.leader_after(0), leader);
+}
+
+#[test]
+fn written_pages_are_freed_during_a_defragmentation() {
+    const MEMORY_MIB: u64 = 160;
+    let mut cluster = Cluster::start(1, &format!("[limits]\nmemory = '{MEMORY_MIB}MiB'\n"));
+    let node = &mut cluster.nodes[0];
+    write_values(node, 0..10);
+    restart_on_slow_disk(node);
+    fs::write(node.dir.join("hold"), "").unwrap();
+    let (mut operator, mut client) = (node.client(), node.client());
+    operator.send("POST", "/v1/admin/compact", &[], b"").unwrap();
+    wait("the copy has begun", || node.dir.join("held").exists().then_some(()));
+    let value = "v".repeat(1 << 19);
+    for _ in 0..3 * MEMORY_MIB {
+        client.write("large", &value);
+    }
+    wait("the memory is within its limit", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).ok()?;
+        let kib: u64 = status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()?;
+        (kib >> 10 < MEMORY_MIB).then_some(())
+    });
+    fs::remove_file(node.dir.join("held")).unwrap();
+    assert_eq!(operator.receive().unwrap().status, 200);
 }
 
 #[test]

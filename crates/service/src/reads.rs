@@ -214,9 +214,17 @@ pub fn pages_of<'a>(
     }
     // A short timeout is meant for the leader. It must not fail a read that needs only this disk.
     let timeout = timeout.max(context.config.limits.request_timeout);
-    let read =
-        timeout_at(Instant::now() + timeout, context.handle.read_pages(view.clone(), key.to_vec()));
-    Some(Box::pin(async { read.await.map_err(|_| ApiError::OutOfTime) }))
+    Some(read_pages(context, view.clone(), vec![key.to_vec()], timeout))
+}
+
+pub(crate) fn read_pages(
+    context: &RequestContext,
+    view: View,
+    keys: Vec<Vec<u8>>,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<(), ApiError>> {
+    let read = timeout_at(Instant::now() + timeout, context.handle.read_pages(view, keys));
+    Box::pin(async { read.await.map_err(|_| ApiError::OutOfTime) })
 }
 
 /// Authorizes a read-only transaction.

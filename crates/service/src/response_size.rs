@@ -11,27 +11,39 @@ const ITEM_BYTES: u64 = 512;
 /// to be as large as it can be.
 const ESTIMATE_STEPS: u64 = 50_000;
 
+pub(super) enum Estimate {
+    Bytes(u64),
+    /// Read these keys first. A page fault would block all connections of this thread.
+    Uncached(Vec<Vec<u8>>),
+}
+
 /// Adds up what the response to a command will need, as far as this node can tell.
 pub(super) struct ResponseSize {
     view: View,
     stored: u64,
     items: u64,
     steps: Steps,
+    may_block: bool,
+    uncached: Vec<Vec<u8>>,
 }
 
 impl ResponseSize {
-    pub(super) fn of(command: &Command, view: View) -> Result<u64, ApiError> {
-        let mut size = Self { view, stored: 0, items: 0, steps: Steps::at_most(ESTIMATE_STEPS) };
+    pub(super) fn of(command: &Command, view: View, may_block: bool) -> Result<Estimate, ApiError> {
+        let steps = Steps::at_most(ESTIMATE_STEPS);
+        let mut size = Self { view, stored: 0, items: 0, steps, may_block, uncached: Vec::new() };
         match command {
             Command::Put { key, prev: true, .. } | Command::Delete { key, prev: true, .. } => {
                 size.add(&KeyRange::key(key), 1)?;
             }
             Command::Txn(txn) => {
                 // Only one of the branches is executed.
-                let mut otherwise = Self { view: size.view.clone(), ..size };
+                let mut otherwise = Self { view: size.view.clone(), uncached: Vec::new(), ..size };
                 size.add_steps(&txn.then)?;
                 otherwise.add_steps(&txn.otherwise)?;
-                return Ok(size.bytes().max(otherwise.bytes()));
+                size.uncached.append(&mut otherwise.uncached);
+                if otherwise.bytes() > size.bytes() {
+                    (size.stored, size.items) = (otherwise.stored, otherwise.items);
+                }
             }
             Command::Put { .. }
             | Command::Delete { .. }
@@ -50,7 +62,11 @@ impl ResponseSize {
             | Command::Quota { .. }
             | Command::Alarm { .. } => {}
         }
-        Ok(size.bytes())
+        Ok(if size.uncached.is_empty() {
+            Estimate::Bytes(size.bytes())
+        } else {
+            Estimate::Uncached(size.uncached)
+        })
     }
 
     fn bytes(&self) -> u64 {
@@ -78,6 +94,12 @@ impl ResponseSize {
     fn add(&mut self, range: &KeyRange, mut limit: u64) -> Result<(), ApiError> {
         let most = ANSWER_MAX as u64;
         if limit == 0 || self.stored >= most {
+            return Ok(());
+        }
+        if let Some(key) =
+            range.only_key().filter(|key| !self.may_block && self.view.would_block(key))
+        {
+            self.uncached.push(key.to_vec());
             return Ok(());
         }
         let scanned = self.view.scan_within(&mut self.steps, range, |Item { key, record }| {

@@ -9,9 +9,9 @@ use super::admission::ByteShare;
 use super::auth::required_by;
 use super::context::{Replay, RequestContext};
 use super::error::ApiError;
-use super::response_size::ResponseSize;
+use super::response_size::{Estimate, ResponseSize};
 use super::timings::Phase;
-use super::{admission, audit, lease_access};
+use super::{admission, audit, lease_access, reads};
 use raft::types::Rules;
 use replica::node::{Handle, WriteError, WriteReceipt};
 use state::{Applied, Command, Fence, Idempotency, Request};
@@ -96,6 +96,7 @@ async fn replicate(
     }
     let mut share = share.unwrap_or_else(|| admission::share(context));
     let body_bytes = share.bytes();
+    let mut has_read = false;
     let mut turn = loop {
         let turn = match admission::write_turn(context, &request.command) {
             Ok(turn) => turn,
@@ -105,7 +106,17 @@ async fn replicate(
                     .await?
             }
         };
-        let response = ResponseSize::of(&request.command, context.handle.stale_view())?;
+        let response =
+            match ResponseSize::of(&request.command, context.handle.stale_view(), has_read)? {
+                Estimate::Bytes(bytes) => bytes,
+                Estimate::Uncached(keys) => {
+                    drop(turn);
+                    let start = Instant::now();
+                    reads::read_pages(context, context.handle.stale_view(), keys, timeout).await?;
+                    (timeout, has_read) = (timeout.saturating_sub(start.elapsed()), true);
+                    continue;
+                }
+            };
         if share.reserve_total(body_bytes + response).is_ok() {
             break turn;
         }

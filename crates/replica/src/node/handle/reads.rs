@@ -63,12 +63,12 @@ impl From<ReadError> for WriteError {
 }
 
 impl Handle {
-    /// Reads a key's pages on another thread. Entries have their own readers, and never wait for these.
-    pub async fn read_pages(&self, view: View, key: Vec<u8>) {
+    /// Reads the keys' pages on another thread. Entries have their own readers, and never wait for these.
+    pub async fn read_pages(&self, view: View, keys: Vec<Vec<u8>>) {
         telemetry::metrics::install().page_cache.read_misses.increment(1);
         let permit = self.shared.page_readers.clone().acquire_owned().await;
         let read = crate::tasks::spawn_blocking(move || {
-            view.read_pages(&[&key]);
+            view.read_pages(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
             drop(permit);
         });
         drop(read.await);
