@@ -15,7 +15,7 @@ use crate::idempotency::{outcome_key, scoped};
 use crate::leases::{attached_key, attached_prefix};
 use crate::limits::Limits;
 use crate::record::{Record, header_len};
-use crate::state::key_expiry_key;
+use crate::state::{Expiring, key_expiry_key};
 use crate::sweep::probe_history;
 use crate::trees::{as_slices, prefix_bounds};
 use crate::view::View;
@@ -38,7 +38,7 @@ impl View {
 }
 
 fn read(probe: &Probe<'_>, key: &[u8]) {
-    if probe.takes_key() {
+    if probe.sample_key() {
         probe.get(Tree::Kv, key);
     }
 }
@@ -46,7 +46,7 @@ fn read(probe: &Probe<'_>, key: &[u8]) {
 impl Request {
     /// Probes the pages that applying this request at `now_ms` is likely to read.
     pub fn probe(&self, probe: &Probe<'_>, now_ms: u64, limits: &Limits) {
-        if let Some(idempotency) = self.idempotency.as_ref().filter(|_| probe.takes_key()) {
+        if let Some(idempotency) = self.idempotency.as_ref().filter(|_| probe.sample_key()) {
             probe.get(Tree::Session, &outcome_key(&scoped(self.owner.as_ref(), &idempotency.key)));
         }
         let (budget, header) = (DeleteBudget::new(limits), header_len(self.wall_ms));
@@ -93,7 +93,7 @@ struct Lookups<'a> {
 impl Lookups<'_> {
     /// A put of `len` bytes of content, or a delete. Returns the old record's length, if it is known.
     fn write(&self, key: &[u8], len: Option<usize>) -> Option<usize> {
-        let probe = Some(self.probe).filter(|probe| probe.takes_key())?;
+        let probe = Some(self.probe).filter(|probe| probe.sample_key())?;
         probe.change(Tree::Kv, key, len.map(|len| self.header + len));
         let stored = probe.get(Tree::Kv, key);
         if stored.is_none() || len.is_none() {
@@ -194,9 +194,9 @@ impl Lookups<'_> {
     fn expire(&mut self, now_ms: u64, most: usize) {
         let (end, mut left) = (now_ms.saturating_add(1).to_be_bytes(), 1..most);
         self.probe.scan(Tree::Ttl, (Unbounded, Excluded(&end)), false, |due, _, _| {
-            match due.get(8..) {
-                Some([0, key @ ..]) if !self.delete(key) => return false,
-                Some([1, id @ ..]) => self.revoke(id.try_into().map_or(0, u64::from_be_bytes)),
+            match Expiring::decode(due) {
+                Some(Expiring::Key(key)) if !self.delete(key) => return false,
+                Some(Expiring::Lease(id)) => self.revoke(id),
                 Some(_) | None => {}
             }
             left.next().is_some() && !self.budget.is_used_up()

@@ -448,6 +448,22 @@ impl<'t, 'd> State<'t, 'd> {
     }
 }
 
+/// What a key of [`Tree::Ttl`] refers to.
+pub(super) enum Expiring<'a> {
+    Key(&'a [u8]),
+    Lease(u64),
+}
+
+impl<'a> Expiring<'a> {
+    pub(super) fn decode(expiry_key: &'a [u8]) -> Option<Self> {
+        match expiry_key.get(8..)? {
+            [0, key @ ..] => Some(Self::Key(key)),
+            [1, id @ ..] => Some(Self::Lease(u64::from_be_bytes(id.try_into().ok()?))),
+            _ => None,
+        }
+    }
+}
+
 pub(super) fn key_expiry_key(expiry_ms: u64, key: &[u8]) -> Vec<u8> {
     tree_key(&[&expiry_ms.to_be_bytes(), &[0], key])
 }

@@ -12,7 +12,7 @@ use super::digest::digest;
 use super::history::reason::Reason;
 use super::history::{self, Before, EventId, Kind};
 use super::limits::Limits;
-use super::state::State;
+use super::state::{Expiring, State};
 use super::trees::corrupt;
 use super::view::View;
 use super::{quotas, rules};
@@ -54,17 +54,15 @@ impl State<'_, '_> {
             if self.budget.is_used_up() {
                 return Ok(true);
             }
-            match at.get(8..) {
-                Some([0, key @ ..]) => {
+            match Expiring::decode(&at).ok_or_else(|| corrupt("expiry"))? {
+                Expiring::Key(key) => {
                     let Some(current) = self.current(key)? else { continue };
                     if !self.budget.take(current.len()) {
                         return Ok(true);
                     }
                     self.erase(key, &current, Reason::Ttl)?;
                 }
-                Some([1, id @ ..]) => {
-                    let id = <[u8; 8]>::try_from(id).map_err(|_| corrupt("expiry"))?;
-                    let id = u64::from_be_bytes(id);
+                Expiring::Lease(id) => {
                     if !self.deletions.has_lease(id) {
                         self.end(id)?.ok_or_else(|| corrupt("expiry"))?;
                     }
@@ -74,7 +72,6 @@ impl State<'_, '_> {
                         return Ok(true);
                     }
                 }
-                Some(_) | None => return Err(corrupt("expiry")),
             }
         }
         Ok(more)
@@ -91,21 +88,19 @@ impl State<'_, '_> {
             if budget == 0 {
                 return Ok(true);
             }
-            match at.get(8..) {
-                Some([0, key @ ..]) => {
+            match Expiring::decode(&at).ok_or_else(|| corrupt("expiry"))? {
+                Expiring::Key(key) => {
                     let current = self.current(key)?.ok_or_else(|| corrupt("expiry"))?;
                     self.erase(key, &current, Reason::Ttl)?;
                     budget -= 1;
                 }
-                Some([1, id @ ..]) => {
-                    let id = <[u8; 8]>::try_from(id).map_err(|_| corrupt("expiry"))?;
+                Expiring::Lease(id) => {
                     let most = usize::try_from(budget).unwrap_or(usize::MAX);
-                    let Some(deleted) = self.end_lease(u64::from_be_bytes(id), most)? else {
+                    let Some(deleted) = self.end_lease(id, most)? else {
                         return Ok(true);
                     };
                     budget -= deleted;
                 }
-                Some(_) | None => return Err(corrupt("expiry")),
             }
         }
         Ok(more)
@@ -173,7 +168,7 @@ pub(super) fn probe_history(probe: &Probe<'_>, sweep: &Sweep, limits: &Limits) {
     let replaced = trim.replaced.iter().map(|key| (Tree::Replaced, key));
     let deleted = trim.deleted.iter().map(|(key, _)| (Tree::Deleted, key));
     for (tree, key) in
-        replaced.chain(deleted).step_by(stride).filter(|_| is_sampling || probe.takes_key())
+        replaced.chain(deleted).step_by(stride).filter(|_| is_sampling || probe.sample_key())
     {
         probe.get(tree, key);
     }

@@ -146,7 +146,7 @@ impl<W> Core<W> {
     pub(super) fn can_apply(&self) -> bool {
         self.applied < self.commit
             && !self.health.stateless
-            && !self.page_reads.holds_up(self.applied.next())
+            && !self.page_reads.is_waiting(self.applied.next())
             && !self.is_ahead_of_the_disk()
             && self.damaged_ahead() != Some(self.applied.next())
     }

@@ -17,12 +17,15 @@ use store::{Entry, Probe, Snapshot};
 
 /// After this multiple of `active_ticks`, the core reads a job's pages itself. If the disk hangs, the
 /// core then hangs too, and another node becomes the leader.
-const PATIENCE: u64 = 5;
+const TIMEOUT_TIMES: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pages {
-    Requested { at_tick: u64 },
-    Cached,
+    Requested {
+        at_tick: u64,
+    },
+    /// They were read, or the wait has timed out.
+    Ready,
 }
 
 /// What is known about the pages of the next entries. It is empty while the store is cached.
@@ -39,13 +42,13 @@ impl PageReads {
         limits: &Limits,
     ) -> bool {
         match self.0.get(&PagesFor::Entry(entry.id.index)) {
-            Some(pages) => *pages == Pages::Cached,
+            Some(pages) => *pages == Pages::Ready,
             None => is_cached(base, entry, request, limits),
         }
     }
 
     #[inline]
-    pub(super) fn holds_up(&self, index: Index) -> bool {
+    pub(super) fn is_waiting(&self, index: Index) -> bool {
         !self.0.is_empty()
             && matches!(self.0.get(&PagesFor::Entry(index)), Some(Pages::Requested { .. }))
     }
@@ -56,25 +59,25 @@ impl PageReads {
         if self.0.is_empty() {
             return upto;
         }
-        (applied.0..upto.0).map(Index).find(|index| self.holds_up(index.next())).unwrap_or(upto)
+        (applied.0..upto.0).map(Index).find(|index| self.is_waiting(index.next())).unwrap_or(upto)
     }
 
     pub(super) fn finish(&mut self, purpose: PagesFor) {
-        self.0.entry(purpose).and_modify(|pages| *pages = Pages::Cached);
+        self.0.entry(purpose).and_modify(|pages| *pages = Pages::Ready);
     }
 
     pub(super) fn running(&self) -> usize {
-        self.0.values().filter(|pages| **pages != Pages::Cached).count()
+        self.0.values().filter(|pages| **pages != Pages::Ready).count()
     }
 }
 
 impl<W> Core<W> {
     /// Stops waiting for jobs that take too long. Runs at every tick.
     pub(super) fn expire_page_reads(&mut self) {
-        let patience = PATIENCE * u64::from(self.options.active_ticks);
+        let timeout = TIMEOUT_TIMES * u64::from(self.options.active_ticks);
         for pages in self.page_reads.0.values_mut() {
-            if matches!(*pages, Pages::Requested { at_tick } if self.ticks - at_tick >= patience) {
-                *pages = Pages::Cached;
+            if matches!(*pages, Pages::Requested { at_tick } if self.ticks - at_tick >= timeout) {
+                *pages = Pages::Ready;
             }
         }
     }
@@ -93,7 +96,7 @@ impl<W> Core<W> {
         }
         let next = self.applied.next();
         self.page_reads.0 = self.page_reads.0.split_off(&PagesFor::Entry(next));
-        if !self.page_reads.holds_up(next) {
+        if !self.page_reads.is_waiting(next) {
             return;
         }
         let (base, mut running) = (self.db.published().snapshot(), self.page_reads.running());
@@ -113,7 +116,7 @@ impl<W> Core<W> {
                     self.start_page_job(purpose, request, entry.time_ms, actions);
                     running += 1;
                 }
-                Some(_) | None => drop(self.page_reads.0.insert(purpose, Pages::Cached)),
+                Some(_) | None => drop(self.page_reads.0.insert(purpose, Pages::Ready)),
             }
             if self.step_timer.as_mut().is_some_and(|it| it.is_overdue(self.now)) {
                 break;
@@ -130,7 +133,7 @@ impl<W> Core<W> {
     ) -> bool {
         match self.page_reads.0.get(&PagesFor::NextSweep) {
             Some(Pages::Requested { .. }) => false,
-            Some(Pages::Cached) => self.page_reads.0.remove(&PagesFor::NextSweep).is_some(),
+            Some(Pages::Ready) => self.page_reads.0.remove(&PagesFor::NextSweep).is_some(),
             None => {
                 let lookups = |probe: &Probe<'_>| sweep.probe(probe, time_ms, &self.options.limits);
                 let would_block = self.db.published().snapshot().would_block(lookups);

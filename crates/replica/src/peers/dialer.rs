@@ -170,7 +170,11 @@ impl Dialer {
     }
 
     /// Adds the headers that say who this node is, and which roster it has.
-    pub(super) fn introduce(&self, request: RequestBuilder, sender: &HeaderMap) -> RequestBuilder {
+    pub(super) fn with_sender(
+        &self,
+        request: RequestBuilder,
+        sender: &HeaderMap,
+    ) -> RequestBuilder {
         let mut headers = sender.clone();
         if let Some(version) = self.roster_version() {
             headers.insert(ROSTER, version.into());

@@ -182,7 +182,7 @@ pub(super) struct Lane {
 impl Lane {
     fn request(&self, url: &str, route: &str) -> RequestBuilder {
         let dialer = &self.link.votes;
-        dialer.introduce(dialer.post(format!("{url}/v1/raft/{route}")), &self.introduction)
+        dialer.with_sender(dialer.post(format!("{url}/v1/raft/{route}")), &self.introduction)
     }
 
     /// Returns why the peer rejected a request. Reports it if the peer belongs to another cluster,

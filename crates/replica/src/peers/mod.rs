@@ -354,7 +354,7 @@ impl Peers {
         let (client, url) = (&peer.link.requests, &peer.url);
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| RelayError::NotSent)?;
         let request = client.request(method, format!("{url}{path}"));
-        let request = client.introduce(request, &self.inner.introduction);
+        let request = client.with_sender(request, &self.inner.introduction);
         let mut request = request.timeout(timeout).header(RELAYED, "1").body(body);
         if let Some(author) = author {
             request = request.header(AUTHOR, author);

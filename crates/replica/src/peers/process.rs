@@ -81,7 +81,7 @@ impl Peers {
     pub async fn report_refusal(&self, refusal: &Refusal) {
         let reports = self.all().into_iter().map(|peer| {
             let request = peer.link.requests.post(format!("{}/v1/raft/process", peer.url));
-            let request = peer.link.requests.introduce(request, &self.inner.introduction);
+            let request = peer.link.requests.with_sender(request, &self.inner.introduction);
             request.headers(refusal_headers(refusal)).timeout(REPORT_TIMEOUT).send()
         });
         join_all(reports).await;

@@ -35,8 +35,18 @@ impl Layout {
 
     /// Whether the cell of `key` has space for an overflow run and this tail.
     pub(crate) fn takes_tail(self, key: &OwnedKey, tail: &[u8]) -> bool {
-        tail.is_empty()
-            || (self == Self::Compact && LEAF_HEAD + key.raw_len() + RUN + tail.len() <= HALF_PAGE)
+        tail.is_empty() || self.fits_tail(key.raw_len(), tail.len())
+    }
+
+    fn fits_tail(self, key_len: usize, tail_len: usize) -> bool {
+        self == Self::Compact && LEAF_HEAD + key_len + RUN + tail_len <= HALF_PAGE
+    }
+
+    /// The bytes of a long value that stay in its cell.
+    #[inline]
+    fn tail_len(self, key_len: usize, len: usize) -> usize {
+        let has_tail = (PAGE..TAILLESS_FROM).contains(&len) && self.fits_tail(key_len, len % PAGE);
+        if has_tail { len % PAGE } else { 0 }
     }
 
     fn takes_value(self, key_len: usize, len: usize) -> bool {
@@ -57,9 +67,7 @@ impl Layout {
         if self.takes_value(key.raw_len(), value.len()) {
             return Ok(key.leaf(Value::Short(value)));
         }
-        let (pages, tail) = value.split_at(value.len() / PAGE * PAGE);
-        let has_tail = (PAGE..TAILLESS_FROM).contains(&value.len()) && self.takes_tail(key, tail);
-        let (pages, tail) = if has_tail { (pages, tail) } else { (value, &[][..]) };
+        let (pages, tail) = value.split_at(value.len() - self.tail_len(key.raw_len(), value.len()));
         Ok(key.leaf(Value::Long(store_run(pages)?, tail)))
     }
 
@@ -69,9 +77,7 @@ impl Layout {
         if self.takes_value(key_len, len) {
             return LEAF_HEAD + key_len + len;
         }
-        let (head, tail) = (LEAF_HEAD + key_len + RUN, len % PAGE);
-        let has_tail = self == Self::Compact && (PAGE..TAILLESS_FROM).contains(&len);
-        if has_tail && head + tail <= HALF_PAGE { head + tail } else { head }
+        LEAF_HEAD + key_len + RUN + self.tail_len(key_len, len)
     }
 
     /// Whether a file of this layout may contain the leaf cell.

@@ -88,8 +88,8 @@ impl<'a> Probe<'a> {
 
     /// Whether to probe the lookups of one more key.
     #[inline]
-    pub fn takes_key(&self) -> bool {
-        self.continues() && (self.is_complete || self.snapshot.pin.map().cache().checks_lookup())
+    pub fn sample_key(&self) -> bool {
+        self.continues() && (self.is_complete || self.snapshot.pin.map().cache().sample_lookup())
     }
 
     #[inline]

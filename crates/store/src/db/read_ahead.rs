@@ -23,7 +23,7 @@ pub(super) fn request_values<'a>(
     following: impl Iterator<Item = Cell<'a>>,
 ) {
     let Some(cache) = source.cache_of(run.page) else { return };
-    if !cache.checks_lookup() || cache.has(run.into()) {
+    if !cache.sample_lookup() || cache.has(run.into()) {
         return;
     }
     let mut bytes = 0;

@@ -56,7 +56,7 @@ impl<'a> PageCache<'a> {
 
     /// Counts a lookup, and returns whether to check its pages.
     #[inline]
-    pub(crate) fn checks_lookup(self) -> bool {
+    pub(crate) fn sample_lookup(self) -> bool {
         let since_miss = self.misses.0.fetch_add(1, Ordering::Relaxed);
         since_miss < AFTER_MISS || since_miss.is_multiple_of(SAMPLE)
     }
