@@ -262,7 +262,7 @@ impl<B> State<B> {
         if self.current_at.is_some_and(|at| is_late(at, seen.timing.interval))
             && !self.is_archived(seen)
         {
-            return Some("uploads are more than a minute behind".into());
+            return Some(BackupsBody::BEHIND.into());
         }
         let evidence = self.evidence(seen)?;
         if evidence.checked.is_some_and(|checked| is_late(checked.at, seen.timing.check())) {

@@ -64,6 +64,12 @@ pub struct BackupsBody {
     pub attempted_after: Option<u64>,
 }
 
+impl BackupsBody {
+    /// The error if no upload has failed, but recent writes cannot be restored yet.
+    #[doc(hidden)]
+    pub const BEHIND: &str = "uploads are more than a minute behind";
+}
+
 /// The archives of all clusters at this cluster's backup URL.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({

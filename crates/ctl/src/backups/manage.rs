@@ -62,12 +62,17 @@ impl Enable {
         let given = values.into_iter().filter(|(_, value)| value.is_some());
         let changes: SettingChanges = given.map(|(name, value)| (name.into(), value)).collect();
         client.change_settings(&changes).await?;
+        let mut has_explained = false;
         let status = loop {
             let status = poll(&client).await?;
             if status.uploaded_revision.is_some() && !status.ranges.is_empty() {
                 break status;
             }
-            check(&status, "the settings are stored, but backups are failing")?;
+            if !is_first_backup_slow(&status) {
+                check(&status, "the settings are stored, but backups are failing")?;
+            } else if !std::mem::replace(&mut has_explained, true) {
+                show::aside("waiting for the first full backup; the backup alarm ends with it");
+            }
         };
         if common.output == Output::Json {
             return show::json(&status);
@@ -79,6 +84,11 @@ impl Enable {
         let how = if status.encrypt_to.is_empty() { "not encrypted" } else { "encrypted" };
         show::line(&format!("every voter can use the destination; backups go to {url}, {how}"))
     }
+}
+
+/// The first full backup of a large store takes minutes.
+fn is_first_backup_slow(status: &BackupsBody) -> bool {
+    status.uploaded_revision.is_some() && status.error.as_deref() == Some(BackupsBody::BEHIND)
 }
 
 /// The endpoint of one cloud must not receive the credentials for another.
@@ -144,5 +154,27 @@ async fn poll(client: &Client) -> Result<BackupsBody, Failure> {
             Err(_) if failed < FAILED_POLLS_MAX => failed += 1,
             result => return result.map_err(Failure::of_read),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_late_leader_that_uploads_is_waited_for() {
+        let cases = [
+            (Some(7), BackupsBody::BEHIND),
+            (None, BackupsBody::BEHIND),
+            (Some(7), "access denied"),
+        ];
+        let waits = cases.map(|(uploaded_revision, error)| {
+            is_first_backup_slow(&BackupsBody {
+                uploaded_revision,
+                error: Some(error.into()),
+                ..BackupsBody::default()
+            })
+        });
+        assert_eq!(waits, [true, false, false]);
     }
 }
