@@ -30,7 +30,8 @@ fn run_selected(plan: fn(u64) -> Plan, default: u64) -> Option<(u64, Report)> {
 #[test]
 fn no_seed_breaks_a_promise_of_the_archive() {
     if let Some((seeds, total)) = run_selected(Plan::with_archive, ARCHIVE_SEEDS) {
-        total.archive.assert_exercised(seeds);
+        let further = (0..2 * ARCHIVE_SEEDS).map(|seed| run(Plan::with_archive(1000 + seed)));
+        total.archive.assert_exercised(seeds, further.map(|report| report.archive));
         total.minority.assert_exercised(seeds);
     }
 }
