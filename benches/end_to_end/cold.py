@@ -1,29 +1,35 @@
 """One node with Kubernetes' large objects and as much history, none of it in the page cache."""
 
-import base64
+import contextlib
 import ctypes
-import http.client
-import itertools
 import json
+import mmap
 import os
 import random
+import shutil
 import subprocess
-import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import cold_copies as copies
+from cold_updates import (
+    LARGEST,
+    MEAN,
+    SMALLEST,
+    UPDATES_PER_SECOND,
+    Updates,
+    encoded,
+    post,
+)
 from over_grpc import command, with_baseline
 from restarts import read_header, restart
-from systems import EtcdGrpc, Mmapd
+from systems import EtcdGrpc, Mmapd, await_that
 
-SMALLEST, LARGEST = 10_000, 100_000
-MEAN = (SMALLEST + LARGEST) // 2
-# The updates beside each maintenance task.
-UPDATES_PER_SECOND, WRITERS = 200, 8
+TASKS = {"list": "list of all objects", "compact": "Compact of a quarter of the history", "snapshot": "Snapshot", "scrub": "scrub",
+         "backup": "backup", "defrag": "defragmentation", "member": "new member", "archive": "first continuous backup"}
 PROCESS_MADVISE, MADV_PAGEOUT = 440, 21
 # One call of process_madvise covers less than 2 GiB.
 PAGEOUT_BYTES = 1 << 30
@@ -49,73 +55,49 @@ def read_bytes(service: Any) -> int:
     return int(Path(f"/proc/{service.processes[1].pid}/io").read_text().split("\nread_bytes: ")[1].split()[0])
 
 
-def connect(service: Any) -> http.client.HTTPConnection:
-    return http.client.HTTPConnection(service.grpc_target(1)[0])
-
-
-def call(connection: http.client.HTTPConnection, path: str, body: object) -> Any:
-    connection.request("POST", path, None if body is None else json.dumps(body))
-    response = connection.getresponse()
-    text = response.read()
-    if response.status != 200:
-        raise RuntimeError(f"{path}: {response.status} {text!r}")
-    return json.loads(text)
-
-
-def encoded(data: bytes) -> str:
-    return base64.b64encode(data).decode()
+def hold_memory(left_gigabytes: float | None) -> contextlib.AbstractContextManager[object]:
+    """Occupies the machine's available memory, except for so much. The machine must have no swap."""
+    if left_gigabytes is None:
+        return contextlib.nullcontext()
+    available = int(Path("/proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10
+    return mmap.mmap(-1, max(1, available - int(left_gigabytes * 1e9)), mmap.MAP_PRIVATE | mmap.MAP_POPULATE)
 
 
 def some_keys(service: Any, count: int) -> list[str]:
     """Names are hashes, so the values of the first keys are scattered over the file."""
     query = {"key": encoded(b"/"), "range_end": encoded(b"0"), "keys_only": True, "limit": count}
-    return [pair["key"] for pair in call(connect(service), "/v3/kv/range", query)["kvs"]]
-
-
-def update(service: Any, keys: list[str], is_done: threading.Event) -> float:
-    """Sends guarded Txns at a steady rate, and returns the longest wait for one that succeeded."""
-    connection, value = connect(service), encoded(os.urandom(MEAN))
-    longest, due = 0.0, time.monotonic()
-    since = due
-    for key in itertools.cycle(keys):
-        txn = {"compare": [{"key": key, "target": "MOD", "result": "GREATER", "mod_revision": 0}],
-               "success": [{"request_put": {"key": key, "value": value}}]}
-        try:
-            call(connection, "/v3/kv/txn", txn)
-        except RuntimeError:
-            if not is_done.is_set():
-                continue
-        now = time.monotonic()
-        longest, due = max(longest, now - since), max(now, due + WRITERS / UPDATES_PER_SECOND)
-        if is_done.wait(due - now):
-            break
-        since = time.monotonic()
-    return longest
+    return [pair["key"] for pair in post(service, "/v3/kv/range", query)["kvs"]]
 
 
 def beside_updates(service: Any, keys: list[str], task: Callable[[], object]) -> str:
-    """The duration of a task on a cold store, and the longest wait of an update meanwhile."""
+    """The duration of a task on a cold store, and its effect on the updates."""
     evict(service)
     random.Random(len(keys)).shuffle(keys)
-    is_done, start = threading.Event(), time.monotonic()
-    with ThreadPoolExecutor(WRITERS) as pool:
-        waits = [pool.submit(update, service, keys[first::WRITERS], is_done) for first in range(WRITERS)]
-        try:
-            task()
-            seconds = time.monotonic() - start
-        finally:
-            is_done.set()
-    return f"{seconds:.1f} s; pause {max(wait.result() for wait in waits):.2f} s"
+    term, before, start = read_header(service, 1)["raft_term"], read_bytes(service), time.monotonic()
+    with Updates(service, keys) as updates:
+        task()
+        seconds = time.monotonic() - start
+    election = "" if read_header(service, 1)["raft_term"] == term else "; an election"
+    return (f"{seconds:.1f} s; pause {max(updates.waits):.2f} s; {len(updates.waits) / seconds:.0f} updates/s; "
+            f"reads {(read_bytes(service) - before) / 1e9:.1f} GB{election}")
 
 
-def download(service: Any, method: str, path: str, least: int) -> None:
-    connection = connect(service)
-    connection.request(method, path, "{}" if method == "POST" else None)
-    response, size, tail = connection.getresponse(), 0, b""
-    while piece := response.read(1 << 20):
-        size, tail = size + len(piece), (tail + piece[-1000:])[-1000:]
-    if response.status != 200 or size < least or b'{"error"' in tail:
-        raise RuntimeError(f"{path}: {response.status} after {size} bytes: {tail!r}")
+def crash(service: Any, keys: list[str]) -> float:
+    """Kills the node during updates, and checks that it loses nothing. Returns the seconds of its restart."""
+    revision = read_header(service, 1)["revision"]
+    expected = copies.content_hash(service, 1, revision)
+    with Updates(service, keys) as updates:
+        await_that("updates are acknowledged", lambda: len(updates.acknowledged) >= min(len(keys), 1000))
+        seconds = restart(service, 1, is_cold=True)
+    updates.verify()
+    if copies.content_hash(service, 1, revision) != expected:
+        raise RuntimeError(f"{service.name} has other keys at revision {revision} after its restart")
+    return seconds
+
+
+def scrub(service: Any) -> None:
+    if findings := post(service, "/v1/admin/scrub", None)["findings"]:
+        raise RuntimeError(f"the scrub found {findings}")
 
 
 def measure(setup: Any, service: Any) -> dict[str, str]:
@@ -131,14 +113,11 @@ def measure(setup: Any, service: Any) -> dict[str, str]:
         rows[row] = text
         setup.say(f"{service.name}, {row}: {text}")
 
-    def post(path: str, body: object) -> Any:
-        return call(connect(service), path, body)
-
-    load("create", operations=objects, clients=16)
+    note("creating the objects", f"{load('create', operations=objects, clients=16):.0f}/s")
     keys = some_keys(service, 10_000)
-    load("txn", operations=objects // 2, clients=16)
-    middle = read_header(service, 1)["revision"]
-    load("txn", operations=objects // 2, clients=16)
+    quarters = [(load("txn", operations=objects // 4, clients=16), read_header(service, 1)["revision"]) for _ in range(4)]
+    note("writing each quarter of the history", ", ".join(f"{rate:.0f}/s" for rate, _ in quarters))
+    note("database in use", f"{int(post(service, '/v3/maintenance/status', {})['dbSizeInUse']) / 1e9:.1f} GB")
     # So few that most of them find their object uncached.
     count = min(objects // 8, 10_000)
     for row, work, watchers in (("Range", "get", 0), ("guarded Txn with a watch", "txn", 1)):
@@ -147,34 +126,42 @@ def measure(setup: Any, service: Any) -> dict[str, str]:
         rate = load(work, operations=count, watchers=watchers)
         note(row, f"{rate:.0f}/s; reads {(read_bytes(service) - before) / count / 1000:.0f} kB each")
     tasks: dict[str, Callable[[], object]] = {
-        "list of all objects": partial(load, "list", operations=1, clients=1),
-        "Compact of half the history": partial(post, "/v3/kv/compaction", {"revision": middle, "physical": True}),
-        "Snapshot": partial(download, service, "POST", "/v3/maintenance/snapshot", objects * MEAN),
+        "list": partial(load, "list", operations=1, clients=1),
+        "compact": partial(post, service, "/v3/kv/compaction", {"revision": quarters[0][1], "physical": True}),
+        "snapshot": partial(copies.snapshot, service, objects * MEAN),
+        "defrag": partial(post, service, "/v3/maintenance/defragment", {}),
     }
     if isinstance(service, Mmapd):
-        tasks["scrub"] = partial(post, "/v1/admin/scrub", None)
-        tasks["backup"] = partial(download, service, "GET", "/v1/backup", objects * SMALLEST)
-    tasks["defragmentation"] = partial(post, "/v3/maintenance/defragment", {})
-    for row, task in tasks.items():
-        note(row, beside_updates(service, keys, task))
-    revision = read_header(service, 1)["revision"]
-    note("restart after kill -9", f"{restart(service, 1, is_cold=True):.1f} s")
-    if read_header(service, 1)["revision"] != revision:
-        setup.complain(f"{service.name} has lost revision {revision}")
+        tasks |= {"scrub": partial(scrub, service), "backup": partial(copies.ctl, service, "backup", "-"),
+                  "member": partial(copies.add_member, service), "archive": partial(copies.enable_backups, service)}
+    for name in (name for name in TASKS if name in tasks and name in setup.tasks):
+        note(TASKS[name], beside_updates(service, keys, tasks[name]))
+        if name == "member":
+            copies.remove_member(service)
+        elif name == "archive":
+            start = time.monotonic()
+            copies.restore(service)
+            note("restore", f"{time.monotonic() - start:.1f} s")
+            copies.delete_restored(service)
+    note("restart after kill -9", f"{crash(service, keys):.1f} s")
     return rows
 
 
 def cold(setup: Any) -> list[str]:
-    room = int(4e9 * setup.gigabytes) + (8 << 30)
-    settings = {"ETCD_QUOTA_BACKEND_BYTES": str(room), "MMAPD_STORAGE__QUOTA": f"{room}B",
-                "MMAPD_STORAGE__HISTORY_BYTES": f"{room}B", "MMAPD_STORAGE__MAP_MAX": f"{3 * room}B",
-                "MMAPD_STORAGE__AUTO_COMPACTION": "false", "MMAPD_LIMITS__MEMORY": "3GiB",
-                "MMAPD_LIMITS__MAX_TIMEOUT": "10m"}
+    needed = setup.gigabytes * (4 if {"defrag", "member", "archive"} & set(setup.tasks) else 1.7)
+    if shutil.disk_usage(setup.folder).free < needed * 1e9:
+        raise SystemExit(f"{setup.folder} needs {needed:.0f} GB of free space")
+    # At 30 GB, these are the settings of docs/capacity.md.
+    scale = max(0.1, setup.gigabytes / 30)
+    settings = {f"MMAPD_STORAGE__{name}": f"{gib * scale:.0f}GiB" for name, gib in (("QUOTA", 24), ("HISTORY_BYTES", 20), ("MAP_MAX", 128))}
+    settings |= {"ETCD_QUOTA_BACKEND_BYTES": str(int(128e9 * scale)), "MMAPD_LIMITS__MEMORY": "3GiB",
+                 "MMAPD_STORAGE__HISTORY": "10000000"}
     columns = {}
-    for kind in with_baseline(setup, Mmapd, EtcdGrpc):
-        service = setup.start(kind, 1, **settings)
-        columns[service.name] = measure(setup, service)
-        setup.stop_all()
+    with hold_memory(setup.memory):
+        for kind in with_baseline(setup, Mmapd, EtcdGrpc) if setup.with_etcd else [Mmapd]:
+            service = setup.start(kind, 1, **settings)
+            columns[service.name] = measure(setup, service)
+            setup.stop_all()
     rows = [f"| {row} | {' | '.join(column.get(row, '') for column in columns.values())} |" for row in columns[Mmapd.name]]
     return ["", (f"One node with {setup.gigabytes:g} GB of objects of 10 to 100 kB, half of it history, in one run. The database leaves "
                  f"the page cache before each row. A pause is the longest of {UPDATES_PER_SECOND} guarded Txns per second."), "",

@@ -26,7 +26,7 @@ import tempfile
 import time
 
 import results
-from cold import cold
+from cold import TASKS, cold
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
 from fleet import EVENTS, FLEETS, fleet
@@ -70,6 +70,7 @@ class Setup:
         self.processes = [int(size) for size in (arguments.processes or ("300" if quick else "3000,4500")).split(",")]
         self.cpu_percent = arguments.cpu_percent
         self.gigabytes = arguments.gigabytes or (0.2 if quick else 2)
+        self.memory, self.tasks, self.with_etcd = arguments.memory, arguments.tasks.split(","), not arguments.no_etcd
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -148,6 +149,9 @@ def main():
     parser.add_argument("--keys", type=int, help="stored keys of the gRPC parts except large and imports, and of writes")
     parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large, imports and space")
     parser.add_argument("--gigabytes", type=float, help="the size of the store of cold: 2")
+    parser.add_argument("--memory", type=float, help="the gigabytes of memory that cold leaves free: all")
+    parser.add_argument("--tasks", default=",".join(TASKS), help="those of cold: %(default)s")
+    parser.add_argument("--no-etcd", action="store_true", help="cold without it")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--processes", help="the sizes of fleet: 3000,4500")
@@ -173,7 +177,7 @@ def main():
             sys.exit(f"{program} is missing: apt-get install redis-server redis-tools wrk")
     for kind, names, known in (("part", arguments.parts, PARTS), ("call", arguments.calls, WORK),
                                ("case", arguments.cases, CASES), ("fleet", arguments.fleets, FLEETS),
-                               ("event", arguments.events, EVENTS)):
+                               ("event", arguments.events, EVENTS), ("task", arguments.tasks, TASKS)):
         if unknown := set(names.split(",")) - set(known):
             parser.error(f"there is no {kind} {', '.join(sorted(unknown))}")
     if arguments.other_etcd:
