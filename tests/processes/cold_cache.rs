@@ -15,7 +15,7 @@ use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
-/// A defragmentation renames the file `hold` to `held`, and waits until that is removed.
+/// A defragmentation's sync renames the file `hold` to `held`, and waits until that is removed.
 const SLOW_DISK: &str = r#"
 #include <stdio.h>
 #include <string.h>
@@ -24,11 +24,14 @@ const SLOW_DISK: &str = r#"
 #include <unistd.h>
 int madvise(void *start, size_t len, int advice) {
     if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
+    return syscall(SYS_madvise, start, len, advice);
+}
+int msync(void *start, size_t len, int flags) {
     char thread[16];
     prctl(PR_GET_NAME, thread);
-    if (advice == 22 && strcmp(thread, "compact") == 0 && rename("hold", "held") == 0)
+    if (strcmp(thread, "compact") == 0 && rename("hold", "held") == 0)
         while (access("held", F_OK) == 0) usleep(20000);
-    return syscall(SYS_madvise, start, len, advice);
+    return syscall(SYS_msync, start, len, flags);
 }"#;
 
 const KEYS: usize = 600;
@@ -193,7 +196,8 @@ fn written_pages_are_freed_during_a_defragmentation() {
     const MEMORY_MIB: u64 = 160;
     let mut cluster = Cluster::start(1, &format!("[limits]\nmemory = '{MEMORY_MIB}MiB'\n"));
     let node = &mut cluster.nodes[0];
-    write_values(node, 0..10);
+    // So little that the first sync follows the last step, whose snapshot pins all written pages.
+    write_values(node, 0..1);
     restart_on_slow_disk(node);
     fs::write(node.dir.join("hold"), "").unwrap();
     let (mut operator, mut client) = (node.client(), node.client());
