@@ -5,7 +5,7 @@ import random
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from queue import Queue
 
 import httpx
@@ -15,7 +15,8 @@ from support import Proxy, until
 import mmapd
 from mmapd._clock import now
 from mmapd._load import Timeouts
-from mmapd._sync.leases import Registration
+from mmapd._sync.leases import Lease, Registration
+from mmapd._sync.runtime import Slots, here
 from mmapd.testing import Node
 
 
@@ -90,6 +91,66 @@ def test_a_stream_may_overtake_a_probe(db: mmapd.Client, monkeypatch: pytest.Mon
     monkeypatch.setattr("mmapd._sync.watch._PROBES", 3000)
     with db.watch() as watch:
         assert all(watch.next(30) for _ in range(3))
+
+
+def renewals(proxy: Proxy) -> int:
+    return sum(b"/keepalive" in target for target in proxy.requests)
+
+
+def test_renewals_and_probes_share_a_connection(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    def delay(transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
+        response = send(transport, request)
+        if request.url.path == "/v1/txn" and not renewals(proxy):
+            for each in held:
+                each._valid_until -= 2000
+            until(lambda: renewals(proxy) or len(db._scope.transport._pools[here()].periodic._waiters) == 2)
+        return response
+
+    send = httpx.HTTPTransport.handle_request
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", delay)
+    monkeypatch.setattr("mmapd._sync.watch._PROBES", 300_000)
+    monkeypatch.setattr("mmapd._sync.transport._MAX_TURN_WAIT", 600)
+    with mmapd.Client(proxy.url, timeout=30, idle_timeout=6000) as db:
+        held = [db.register("a", 1, ttl=6000), db.lease(ttl=6000)]
+        db.cache("")
+        until(lambda: renewals(proxy) == 2 and probes(proxy) >= 2)
+        assert proxy.accepted == 2
+
+
+def test_closing_passes_the_turn_on(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with mmapd.aio.Client(proxy.url, timeout=30) as db:
+            holder, waiter, last = [await db.lease(ttl=6000) for _ in range(3)]
+            (pool,) = db._scope.transport._pools.values()
+            for waiting, each in enumerate([holder, waiter, last]):
+                each._valid_until -= 2000
+                while not proxy.swallowed or len(pool.periodic._semaphore._waiters or ()) < waiting:
+                    await asyncio.sleep(0.01)
+            proxy.swallow = None
+            await waiter.close()
+            assert renewals(proxy) == 1
+            await holder.close()
+            await asyncio.to_thread(until, lambda: renewals(proxy) == 2)
+
+    proxy.swallow = b"/keepalive"
+    monkeypatch.setattr("mmapd._async.transport._MAX_TURN_WAIT", 600)
+    asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_a_watch_ignores_the_timeout_of_an_older_request(proxies: list[Proxy], monkeypatch: pytest.MonkeyPatch) -> None:
+    def hang(transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
+        if request.url.path == "/v1/keys/slow" and not watches:
+            watches.append(db.watch())
+            raise httpx.ReadTimeout("timed out")
+        return send(transport, request)
+
+    watches: list[mmapd.Watch] = []
+    send = httpx.HTTPTransport.handle_request
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", hang)
+    with mmapd.Client([each.url for each in proxies], timeout=30, idle_timeout=600) as db:
+        db.get("slow")
+        assert db.put("a", 1) == next(watches[0]).revision
+    assert [sum(b"/watch" in target for target in each.requests) for each in proxies] == [1, 0, 0]
 
 
 def test_idle_connections_are_kept_for_45_s(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,6 +257,31 @@ def test_renewals_keep_to_their_share_while_valid(proxies: list[Proxy], monkeypa
             lease._renew(6, 600)
     assert [each["read"] for each in outage.timeouts] == [2, 1.25, 1.25, 8, 8, 8, 12]
     assert outage.pauses[:2] == [0.75, 0.75]
+
+
+@pytest.mark.parametrize(("left", "waits"), [(1.5, []), (8, [0.4]), (40, [1])])
+def test_a_renewal_goes_without_its_turn(
+    db: mmapd.Client, monkeypatch: pytest.MonkeyPatch, left: float, waits: list[float]
+) -> None:
+    def time_out(_: Slots, seconds: float) -> bool:
+        waited.append(seconds)
+        outage.clock += seconds
+        return False
+
+    db.get("a")
+    waited: list[float] = []
+    outage = Outage(monkeypatch)
+    monkeypatch.setattr(Slots, "acquire", time_out)
+    db._scope.transport.timeout = 60
+    lease, registration = Lease(db._scope, left * 1.5), Registration(db._scope, "a", 1, left * 1.5)
+    for each in (lease, registration):
+        # The second attempt, if there is time for one, finds that the lease does not exist.
+        outage.remaining = 1
+        each._id, each._valid_until = 1, outage.clock + left
+        with suppress(mmapd.NotFound, mmapd.Unavailable):
+            lease._keep() if each is lease else registration._renew_when_due()
+    assert waited == pytest.approx(waits * 2)
+    assert [each["read"] for each in outage.timeouts] == pytest.approx([left - sum(waits)] * 2)
 
 
 def test_a_new_client_skips_crowded_nodes_once(proxies: list[Proxy]) -> None:

@@ -14,8 +14,8 @@ export class MmapdError extends Error {
   mayHaveApplied = false;
   /** Pass it to the same call to retry the write safely. */
   idempotencyKey?: string;
-  /** @internal Whether the node did not respond in time. */
-  isHung = false;
+  /** @internal If the node did not respond in time, when the wait for it began. */
+  hungSince?: number;
 }
 
 /** No node completed the request before the deadline. */

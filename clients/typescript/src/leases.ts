@@ -116,7 +116,9 @@ export class Lease extends Resource {
   async #keep(): Promise<void> {
     await this.#renewer.sleepUntilDue(this.signal);
     while (!this.lost) {
-      await this.check(this.signal);
+      await this.#renewer.inTurn(this.signal, async () => {
+        if (!this.lost) await this.check(this.signal);
+      });
       await this.#renewer.sleepUntilDue(this.signal);
     }
   }

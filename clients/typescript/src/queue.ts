@@ -13,6 +13,10 @@ export class Queue {
     this.#free = size;
   }
 
+  get isFull(): boolean {
+    return this.#free <= 0;
+  }
+
   /** Returns false if the signal aborts first. Otherwise the caller must call `leave`. */
   async enter(signal: AbortSignal): Promise<boolean> {
     if (this.#free > 0) {

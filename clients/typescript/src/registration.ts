@@ -52,12 +52,14 @@ export class Registration extends Resource {
     this.session.transport.log.warn(`the registration of ${quote(keyText(this.#key))} ${what}`);
   }
 
-  async #refresh(signal: AbortSignal): Promise<void> {
+  async #refresh(signal: AbortSignal, waited = 0): Promise<void> {
     const renewer = this.#renewer;
     // A lease is replaced only once it is gone. A delayed put could otherwise move the key to an abandoned one.
     if (renewer.id) {
       renewer.headers = { "mmapd-check-key": percentEncode(this.#key) };
-      const headers = await renewer.renew((renewer.ttl * 2) / 3, signal);
+      // A registration outlives its lease, so a suspension during the wait must not use up its timeouts.
+      const left = Math.max((renewer.ttl * 2) / 3 - waited, renewer.ttl / 2);
+      const headers = await renewer.renew(left, signal);
       if (this.#state !== "unwritten") this.#learn(headers.get("mmapd-key-state"));
     } else {
       await renewer.grant(signal);
@@ -87,8 +89,12 @@ export class Registration extends Resource {
   async #keep(signal: AbortSignal): Promise<void> {
     while (this.#state !== "deleted") {
       try {
-        if (this.#state !== "unwritten") await this.#renewer.sleepUntilDue(signal);
-        await this.#refresh(signal);
+        if (this.#state === "unwritten") {
+          await this.#refresh(signal);
+        } else {
+          await this.#renewer.sleepUntilDue(signal);
+          await this.#renewer.inTurn(signal, (waited) => this.#refresh(signal, waited));
+        }
       } catch (error) {
         if (signal.aborted) return;
         if (!this.#error) this.#warn(`failed, and is retried: ${error}`);

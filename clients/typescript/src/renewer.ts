@@ -92,6 +92,10 @@ export class Renewer {
     return sleepUntil(() => this.validUntil - (this.ttl * 2) / 3, signal);
   }
 
+  inTurn(signal: AbortSignal, renew: (waited: number) => Promise<void>): Promise<void> {
+    return this.#transport.inTurn(this.validUntil - now(), signal, renew);
+  }
+
   /** A lease that cannot be revoked is left to expire. */
   async revoke(): Promise<void> {
     if (!this.id) return;

@@ -112,7 +112,8 @@ export class ChangeStream {
     const transport = this.#transport;
     const scope = new Scope(signal);
     const url = transport.url(node);
-    transport.streams.set(scope, url);
+    // Until the response, any timeout at this node aborts the stream.
+    transport.streams.set(scope, { url, since: Number.NEGATIVE_INFINITY });
     let probeFailure: unknown;
     try {
       // With `text/event-stream` alone, a node would take a browser for an `EventSource`, and hide errors.
@@ -120,6 +121,7 @@ export class ChangeStream {
       if (this.#position !== undefined) headers["last-event-id"] = String(this.#position);
       const request = { method: "GET", path: "/v1/watch", query: this.#query, headers, origin: this.origin };
       const response = await transport.open(request, node, scope);
+      transport.streams.set(scope, { url, since: now() });
       if (!response.body) return;
       const cluster = clusterOf(response.headers);
       const reader = response.body.getReader();
@@ -174,7 +176,7 @@ export class ChangeStream {
   async #keepProbing(node: number, signal: AbortSignal): Promise<never> {
     for (;;) {
       await sleep(((1 + Math.random()) * this.#transport.idleTimeout) / PROBES, signal);
-      await this.#probe(node, signal);
+      await this.#transport.inTurn(this.#transport.idleTimeout, signal, () => this.#probe(node, signal));
       this.#probeError = undefined;
       this.#confirm();
     }

@@ -62,6 +62,9 @@ const CONNECT_TIMEOUT = 2000;
 const BYTES_PER_MS = 256;
 /** A call's own timeout counts against a node only if the node had this long to respond. */
 const FAIR_WAIT = 50;
+/** A renewal or probe with less time left does not wait for its turn. */
+const URGENT = 2000;
+const MAX_TURN_WAIT = 1000;
 
 export class Transport {
   readonly urls: string[];
@@ -70,14 +73,15 @@ export class Transport {
   readonly idleTimeout: number;
   readonly log: Log;
   readonly clusters: Clusters;
-  /** The connections of open streams, with their URLs. */
-  readonly streams = new Map<Scope, string>();
+  /** The connections of open streams, with their URLs and the times of their responses. */
+  readonly streams = new Map<Scope, { url: string; since: number }>();
   /** The current node is this number modulo the number of URLs. */
   node = 0;
   readonly #closed = new AbortController();
   readonly #token: NonNullable<ClientOptions["token"]>;
   readonly #platform: Platform;
   readonly #queue: Queue;
+  readonly #periodic = new Queue(1);
   readonly #send: NonNullable<Platform["fetch"]>;
   readonly #timeouts = new Timeouts();
   readonly #placement: Placement;
@@ -128,7 +132,7 @@ export class Transport {
       throw error;
     }
     this.log.debug(`an attempt at ${this.url(node)} failed: ${failure.message}`);
-    this.#leave(node, failure.isHung);
+    this.#leave(node, failure.hungSince);
     return error;
   }
 
@@ -138,13 +142,34 @@ export class Transport {
     this.#platform.closeIdle?.(this.url(node));
   }
 
-  #leave(node: number, isHung: boolean): void {
+  /** After a timeout, streams leave too, unless the node has responded to them since the request began. */
+  #leave(node: number, hungSince?: number): void {
     // Another request may have moved on already.
     if (this.node === node) this.node++;
     const url = this.url(node);
-    if (!isHung || url === this.url(this.node)) return;
+    if (hungSince === undefined || url === this.url(this.node)) return;
     for (const [stream, at] of this.streams) {
-      if (at === url) stream.abort(new UnavailableError("the node did not respond to another request"));
+      if (at.url !== url || at.since > hungSince) continue;
+      stream.abort(new UnavailableError("the node did not respond to another request"));
+    }
+  }
+
+  /**
+   * Lets renewals and probes take turns, so that they need only one connection although a busy node delays them.
+   * After a twentieth of the time that is `left`, the call runs without its turn.
+   */
+  async inTurn(left: number, signal: AbortSignal, run: (waited: number) => Promise<void>): Promise<void> {
+    if (left < URGENT) return run(0);
+    const queuedAt = this.#periodic.isFull ? now() : undefined;
+    const scope = new Scope(signal);
+    scope.expireIn(Math.min(left / 20, MAX_TURN_WAIT));
+    const hasTurn = await this.#periodic.enter(scope.signal);
+    scope.end();
+    try {
+      signal.throwIfAborted();
+      await run(queuedAt === undefined ? 0 : now() - queuedAt);
+    } finally {
+      if (hasTurn) this.#periodic.leave();
     }
   }
 
@@ -225,7 +250,7 @@ export class Transport {
         // Calls with a short timeout would otherwise stay on a hung node for good.
         if (scope.isExpired && now() - asked >= FAIR_WAIT) {
           this.#timedOut(node, asked);
-          this.#leave(node, true);
+          this.#leave(node, asked);
         }
         scope.signal.throwIfAborted();
         const error = this.failOver(failover, failure, node, request.origin);
@@ -332,14 +357,14 @@ export class Transport {
     } catch (cause) {
       const failure = transportError(url, cause, scope);
       failure.mayHaveApplied ||= isResent;
-      if (failure.isHung) this.#timedOut(node, started);
+      if (failure.hungSince !== undefined) this.#timedOut(node, started);
       throw failure;
     }
     if (error) error.mayHaveApplied ||= isResent;
     if (!(error instanceof UnavailableError || error instanceof ConfigError)) {
       this.#timeouts.reset();
       const isCrowded = response.headers.get("mmapd-crowded") === "true";
-      if (node === this.node && this.#placement.skips(node, isCrowded)) this.#leave(node, false);
+      if (node === this.node && this.#placement.skips(node, isCrowded)) this.#leave(node);
     }
     if (!error || error.code) this.#proven.add(url);
     this.clusters.notePredecessors(response.headers);

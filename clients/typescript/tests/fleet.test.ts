@@ -79,6 +79,75 @@ withNode("a stream may overtake a probe", async (other, url) => {
   assert.equal(await other.put("a", 2), (await watch.next()).value?.revision);
 });
 
+// What a renewal that is due may spend on its attempts.
+for (const [kind, left] of Object.entries({ lease: 55_500, registration: 60_000 })) {
+  withNode(`the renewals of a ${kind} take turns with probes`, async (_, url) => {
+    using proxy = await startProxy(url);
+    // A wait for the turn expires only if the test fires its timer.
+    const waits: (() => void)[] = [];
+    const timers: (() => void)[] = [];
+    const original = setTimeout;
+    mock.method(globalThis, "setTimeout", (fire: () => void, time: number, ...rest: []) => {
+      if (time === 1000) waits.push(fire);
+      if (time >= idleTimeout / 6 && time <= idleTimeout / 3) timers.push(fire);
+      return original(fire, time === 1000 ? idleTimeout : time, ...rest);
+    });
+    // The client takes a jump of the wall clock for a suspension.
+    let suspended = 0;
+    const wallClock = Date.now;
+    mock.method(Date, "now", () => wallClock() + suspended);
+    const ttl = 90_000;
+    await using db = client(proxy.url, { idleTimeout, timeout: 60_000 });
+    await db.cache("");
+    await (kind === "lease" ? db.lease({ ttl }) : db.register("a", 1, { ttl }));
+    const renewal = () => proxy.requests.find((path) => path.includes("/keepalive"));
+
+    for (const [round, connections] of [2, 3, 3].entries()) {
+      let release: (() => void) | undefined;
+      proxy.requests = [];
+      proxy.delay = (path) => path.includes("/txn") && new Promise<void>((resolve) => (release = resolve));
+      await until(() => timers[round]);
+      timers[round]();
+      await until(() => release);
+      waits.length = 0;
+      suspended += ttl / 3;
+      await until(() => waits.length || renewal());
+      if (round === 1) {
+        suspended += 5000;
+        waits[0]();
+        await until(renewal);
+        assert.ok(Number(/timeout=(\d+)ms/.exec(renewal() ?? "")?.[1]) <= left - 4900);
+      }
+      release?.();
+      await until(renewal);
+      assert.equal(proxy.connections, connections);
+    }
+  });
+}
+
+withNode("a watch ignores the timeout of an older request, unless it is still connecting", async (_, url) => {
+  for (const isConnecting of [false, true]) {
+    using first = await startProxy(url);
+    using second = await startProxy(url);
+    let timeOut: (() => void) | undefined;
+    const hanging = async (target: string, init: RequestInit) => {
+      if (timeOut || !target.includes("/slow")) return fetch(target, init);
+      await new Promise<void>((resolve) => (timeOut = resolve));
+      throw Object.assign(new Error("timed out"), { code: "CONNECT_TIMEOUT" });
+    };
+    await using db = client([first.url, second.url], { idleTimeout, timeout: 60_000, fetch: hanging });
+    const slow = db.get("slow");
+    await until(() => timeOut);
+    if (isConnecting) first.ignored = /watch/;
+    const opening = db.watch();
+    await (isConnecting ? until(() => first.requests.length) : opening);
+    timeOut?.();
+    const [watch] = await Promise.all([opening, slow]);
+    assert.equal(await db.put("a", 1), (await watch.next()).value?.revision);
+    assert.equal(second.requests.join().includes("watch"), isConnecting);
+  }
+});
+
 withNode("idle connections are kept for 45 s, but do not keep the process alive", async (db, url) => {
   const requests: ClientRequest[] = [];
   const note = (message: unknown) => requests.push((message as { request: ClientRequest }).request);

@@ -48,10 +48,11 @@ export async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
 
 export async function startProxy(first: string) {
   let target: string | number = first;
-  const server = createServer((incoming, outgoing) => {
+  const server = createServer(async (incoming, outgoing) => {
     const { url = "", method, headers } = incoming;
     proxy.requests.push(url);
     if (proxy.ignored?.test(url)) return;
+    if (proxy.delay) await proxy.delay(url);
     if (typeof target === "number") return void outgoing.writeHead(target).end();
     const forwarded = request(target + url, { method, headers }, (response) => {
       if (proxy.drops > 0) {
@@ -81,6 +82,8 @@ export async function startProxy(first: string) {
     requests: [] as string[],
     /** These requests get no response. */
     ignored: undefined as RegExp | undefined,
+    /** Each request waits for the result. */
+    delay: undefined as ((url: string) => unknown) | undefined,
     /** Drops all connections. Then forwards to a URL, or responds with a status. */
     restart(next: string | number) {
       target = next;

@@ -9,7 +9,7 @@ from .._errors import ConfigError, Error, NotFound, PreconditionFailed, Unauthen
 from .._process import mutex
 from .._protocol import Request, escape, named
 from .._values import Key, Value, duration, encode, to_json
-from .runtime import Signal, Task, here, sleep, uninterrupted
+from .runtime import Signal, Task, check_cancelled, here, sleep, uninterrupted
 from .scope import Resource, Scope, call_back, check_callback
 from .transport import Reply
 
@@ -220,7 +220,10 @@ class Lease(_Renewed):
         try:
             await self._sleep_until_due()
             while not self.lost:
-                await self._check()
+                with await self._transport.periodic_turn(self._valid_until - now()):
+                    if self.lost:
+                        break
+                    await self._check()
                 await self._sleep_until_due()
             self._lose("it was not renewed in time")
         except Error as error:
@@ -287,12 +290,20 @@ class Registration(_Renewed):
             self._is_written = False
             self._is_deleted = state == "deleted"
 
+    async def _renew_when_due(self) -> None:
+        await self._sleep_until_due()
+        due = now()
+        with await self._transport.periodic_turn(self._valid_until - due):
+            check_cancelled()
+            # A registration outlives its lease, so a suspension during the wait must not use up its timeouts.
+            left = max(self._ttl * 2 / 3 - (now() - due), self._ttl / 2)
+            self._valid_until = await self._renew(left, None)
+
     async def _keep(self) -> None:
         while not self._closed and not self._is_deleted:
             try:
                 if self._is_written:
-                    await self._sleep_until_due()
-                    self._valid_until = await self._renew(self._ttl * 2 / 3, None)
+                    await self._renew_when_due()
                     self._note_key_state()
                 else:
                     await self._register()

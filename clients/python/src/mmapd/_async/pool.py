@@ -31,6 +31,8 @@ class Connection:
         self.is_reused = False
         # The endpoint and the cluster, while the connection carries a watch.
         self.stream: tuple[str, str | None] | None = None
+        # When the watch got its response.
+        self.stream_since = math.inf
         self._home = here()
         self._socket: socket.socket | None = None
 
@@ -58,6 +60,7 @@ class Connection:
 class Pool:
     def __init__(self, size: int) -> None:
         self.slots = Slots(size)
+        self.periodic = Slots(1)
         # Why the last request that had a slot gave up, and when.
         self.outage: Unavailable | None = None
         self.outage_at = -math.inf

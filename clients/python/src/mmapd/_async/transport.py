@@ -3,6 +3,7 @@
 import math
 import ssl
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -32,6 +33,9 @@ from .runtime import Home, check_cancelled, here, resolved, sleep
 # The client waits this much longer than the server, so that the server can report the outcome.
 _GRACE = 1.0
 _CONNECT_TIMEOUT = 2.0
+# A renewal or probe with less time left does not wait for its turn.
+_URGENT = 2.0
+_MAX_TURN_WAIT = 1.0
 _HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate"}
 
 
@@ -106,6 +110,17 @@ class Transport:
     def connections(self) -> Iterator[Connection]:
         for pool in self._pools.copy().values():
             yield from pool.connections.copy()
+
+    async def periodic_turn(self, left: float) -> ExitStack:
+        """Lets renewals and probes take turns, so that they need only one connection although a busy node delays them.
+
+        After a twentieth of the time that is `left`, the caller goes without its turn. Use the result in `with`.
+        """
+        turn = ExitStack()
+        pool = self._pools.get(here())
+        if pool and left >= _URGENT and await pool.periodic.acquire(min(left / 20, _MAX_TURN_WAIT)):
+            turn.callback(pool.periodic.release)
+        return turn
 
     async def send(self, request: Request) -> Reply:
         """Waits for a connection, and retries until the deadline.
@@ -236,7 +251,7 @@ class Transport:
             await pool.discard(connection)
             if isinstance(error, httpx.TimeoutException):
                 self.timeouts.record(url, started)
-                self._leave_hung(node)
+                self._leave_hung(node, started)
                 # If a firewall has dropped the idle connections too, each would cost another timeout.
                 await pool.close_idle(url)
             is_closed = isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError)
@@ -253,11 +268,12 @@ class Transport:
         reply = Reply(response, cluster_of(response.headers), node, pool, connection)
         if is_good and request.stream:
             prepared.extensions["timeout"]["read"] = self.idle_timeout
+            connection.stream_since = now()
             connection.stream = (url, reply.cluster)
         else:
             await pool.put_back(connection)
         failure = None if is_good else response_error(url, response, has_worked=url in self._proven_urls)
-        self._learn(reply, failure)
+        self._learn(reply, failure, started)
         # A watch that began at a skipped node stays there, and its probes keep their connection.
         if was_current and node in self._placement.skipped and not connection.stream:
             await pool.close_idle(url)
@@ -298,7 +314,7 @@ class Transport:
         except httpx.InvalidURL as error:
             raise Error(f"invalid request: {error}") from error
 
-    def _learn(self, reply: Reply, failure: Error | None) -> None:
+    def _learn(self, reply: Reply, failure: Error | None, started: float) -> None:
         if not isinstance(failure, Unavailable | ConfigError):
             self._proven_urls.add(self.url(reply.node))
             reply.pool.responded_at = now()
@@ -307,19 +323,20 @@ class Transport:
             if reply.node == self.node and self._placement.skips(reply.node, is_crowded=is_crowded):
                 self.leave(reply.node)
         elif failure.status == httpx.codes.GATEWAY_TIMEOUT:
-            self._leave_hung(reply.node)
+            self._leave_hung(reply.node, started)
         superseded = self.clusters.superseded
         self.clusters.observe(reply.response.headers, failure.code if failure else None)
         if self.clusters.superseded != superseded:
             self._interrupt_streams(lambda _, cluster: cluster in self.clusters.superseded)
 
-    def _leave_hung(self, node: int) -> None:
+    def _leave_hung(self, node: int, started: float) -> None:
+        """A watch stays if the node has responded to it since the request `started`."""
         self.leave(node)
-        self._interrupt_streams(lambda url, _: url == self.url(node))
+        self._interrupt_streams(lambda url, _: url == self.url(node), started)
 
-    def _interrupt_streams(self, is_affected: Callable[[str, str | None], bool]) -> None:
+    def _interrupt_streams(self, is_affected: Callable[[str, str | None], bool], until: float = math.inf) -> None:
         for connection in self.connections():
-            if connection.stream and is_affected(*connection.stream):
+            if connection.stream and connection.stream_since <= until and is_affected(*connection.stream):
                 connection.interrupt()
 
     async def _pool(self) -> Pool:

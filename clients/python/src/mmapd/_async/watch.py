@@ -193,15 +193,16 @@ class Feed:
     async def _keep_probing(self) -> None:
         while not self._stopped:
             await sleep(random.uniform(1, 2) * self._transport.idle_timeout / _PROBES)
-            if (stream := self._stream) and not stream.failure:
-                try:
-                    await self._probe(stream.reply.node)
-                    self._probe_error = None
-                except Exception as error:  # noqa: BLE001 - the reader raises it
-                    if isinstance(error, Unavailable) and stream is self._stream:
-                        self._probe_error = error
-                    stream.failure = error
-                    stream.reply.connection.interrupt()
+            with await self._transport.periodic_turn(self._transport.idle_timeout):
+                if not self._stopped and (stream := self._stream) and not stream.failure:
+                    try:
+                        await self._probe(stream.reply.node)
+                        self._probe_error = None
+                    except Exception as error:  # noqa: BLE001 - the reader raises it
+                        if isinstance(error, Unavailable) and stream is self._stream:
+                            self._probe_error = error
+                        stream.failure = error
+                        stream.reply.connection.interrupt()
 
     async def _probe(self, node: int) -> None:
         asked = now()

@@ -194,15 +194,16 @@ class Feed:
     def _keep_probing(self) -> None:
         while not self._stopped:
             sleep(random.uniform(1, 2) * self._transport.idle_timeout / _PROBES)
-            if (stream := self._stream) and not stream.failure:
-                try:
-                    self._probe(stream.reply.node)
-                    self._probe_error = None
-                except Exception as error:  # noqa: BLE001 - the reader raises it
-                    if isinstance(error, Unavailable) and stream is self._stream:
-                        self._probe_error = error
-                    stream.failure = error
-                    stream.reply.connection.interrupt()
+            with self._transport.periodic_turn(self._transport.idle_timeout):
+                if not self._stopped and (stream := self._stream) and not stream.failure:
+                    try:
+                        self._probe(stream.reply.node)
+                        self._probe_error = None
+                    except Exception as error:  # noqa: BLE001 - the reader raises it
+                        if isinstance(error, Unavailable) and stream is self._stream:
+                            self._probe_error = error
+                        stream.failure = error
+                        stream.reply.connection.interrupt()
 
     def _probe(self, node: int) -> None:
         asked = now()
