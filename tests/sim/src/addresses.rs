@@ -49,6 +49,62 @@ fn only_the_member_itself_says_where_it_is() {
     assert!(!lab.raft(1).membership().addresses.contains_key(&NodeId(9)));
 }
 
+/// Member 4 moves to a new machine with an empty disk while member 5 is down. Then 5 returns.
+fn replaced_during_an_absence() -> Lab {
+    let mut lab = Lab::settled(5, |_| Files::Lazy, 1);
+    lab.crash(5);
+    lab.wipe(4);
+    lab.change(1, MemberChange::Remove { id: NodeId(4) });
+    lab.go_on(&[1, 2, 3], 20);
+    let incarnation = Some(lab.lives[&4]);
+    lab.change(1, MemberChange::Add { id: NodeId(4), url: url(14), incarnation, promote: true });
+    lab.go_on(&[1, 2, 3], 4);
+    lab.joined.insert(4, lab.raft(1).membership().clone());
+    lab.start(4);
+    lab.go_on(&[1, 2, 3, 4], 100);
+    assert!(lab.raft(4).membership().is_voter(NodeId(4)));
+    lab.start(5);
+    announce(&mut lab, 5, 4, &url(14));
+    assert_eq!(address_of_4(&lab), url(4), "an announcement alone proves nothing");
+    lab
+}
+
+fn address_of_4(lab: &Lab) -> &str {
+    lab.nodes[&5].core.address(NodeId(4)).expect("it is a member")
+}
+
+#[test]
+fn an_outdated_voter_sends_its_vote_to_the_machine_that_has_replaced_a_member() {
+    let mut lab = replaced_during_an_absence();
+    lab.elect(4, &[3, 5]);
+    assert_eq!((stored(&lab, 5, 4), address_of_4(&lab)), (&*url(4), &*url(14)));
+}
+
+#[test]
+fn an_outdated_voter_responds_to_a_leader_that_has_replaced_a_member() {
+    let mut lab = replaced_during_an_absence();
+    lab.cut(5, &[1, 2, 3, 4]);
+    lab.elect(4, &[1, 2, 3]);
+    lab.cut.clear();
+    lab.no_entries.insert((4, 5));
+    lab.go_on(&[1, 2, 3, 4, 5], 10);
+    assert_eq!((stored(&lab, 5, 4), address_of_4(&lab)), (&*url(4), &*url(14)));
+}
+
+#[test]
+fn a_replaced_machine_does_not_take_the_address_of_its_successor() {
+    let mut lab = replaced_during_an_absence();
+    let mut former = Lab::settled(5, |_| Files::Lazy, 4);
+    former.tick(4, 10);
+    former.net.retain(|flight| flight.ends() == (4, 5));
+    lab.elect(2, &[1, 3, 4, 5]);
+    lab.go_on(&[1, 2, 3, 4, 5], 100);
+    lab.event(5, Event::Located(NodeId(4), lab.lives[&4] - 1, url(4)));
+    assert!(!former.net.is_empty());
+    former.net.drain(..).for_each(|heartbeat| lab.arrive(heartbeat));
+    assert_eq!(address_of_4(&lab), url(14));
+}
+
 #[test]
 fn an_address_from_an_operator_counts_until_the_member_says_another() {
     let all = [1, 2, 3];

@@ -6,20 +6,27 @@
 //! announced address always wins, because a lagging follower replays configurations that contain
 //! the leader's old addresses.
 //!
+//! Another incarnation of a member is believed only once it leads, or campaigns with a newer log. It
+//! has then replaced the member while this node was away, and may need this node's vote.
+//!
 //! A node whose configured member list gives every listed member a new address may run on a copy of
 //! a disk, whose stored addresses lead to the original cluster. So the list takes their place until
 //! the move is committed. The leader stores the whole list at once, and members that are not on it
 //! lose their address. A list that keeps any stored address leads to that cluster anyway.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
+use raft::message::{Envelope, Message};
 use raft::types::{Membership, NodeId};
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     /// The last address that each member announced.
     announced: BTreeMap<NodeId, Announced>,
+    /// The last announcement with each member's ID that came from another incarnation.
+    unproven: BTreeMap<NodeId, Announced>,
     /// The configured member list, until a committed configuration has this node's entry.
     listed: BTreeMap<NodeId, String>,
 }
@@ -28,6 +35,7 @@ pub(super) struct Addresses {
 #[derive(Debug)]
 struct Announced {
     url: String,
+    incarnation: u64,
     /// The address that was stored at that time.
     instead_of: Option<String>,
 }
@@ -91,11 +99,37 @@ impl<W> Core<W> {
     /// Records the address that a member, perhaps this node, announces.
     pub fn locate(&mut self, id: NodeId, incarnation: u64, url: String) {
         let membership = self.raft.membership();
-        if !membership.members().contains(&id) || !membership.knows(id, incarnation) {
+        if !membership.members().contains(&id) {
             return;
         }
+        let Addresses { announced, unproven, .. } = &mut self.addresses;
+        let all = if membership.knows(id, incarnation) { announced } else { unproven };
         let instead_of = membership.addresses.get(&id).cloned();
-        self.addresses.announced.insert(id, Announced { url, instead_of });
+        all.insert(id, Announced { url, incarnation, instead_of });
+    }
+
+    /// Uses the address that another incarnation of a member has announced, if its message shows that
+    /// it is ahead of this node.
+    pub(super) fn locate_successor(&mut self, incarnation: u64, envelope: &Envelope) {
+        let is_ahead = match envelope.message {
+            Message::PreVote { last } | Message::Vote { last, .. } => last > self.raft.last(),
+            Message::Append { .. } | Message::Heartbeat { .. } => envelope.term >= self.raft.term(),
+            Message::PreVoteReply { .. }
+            | Message::VoteReply { .. }
+            | Message::Accepted { .. }
+            | Message::Rejected { .. }
+            | Message::Acknowledged { .. }
+            | Message::HeartbeatReply { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
+            | Message::TimeoutNow => false,
+        };
+        if let Entry::Occupied(unproven) = self.addresses.unproven.entry(envelope.from)
+            && is_ahead
+            && unproven.get().incarnation == incarnation
+        {
+            self.addresses.announced.insert(envelope.from, unproven.remove());
+        }
     }
 
     /// The membership with the addresses that members announce. If two members would then have the
@@ -117,10 +151,12 @@ impl<W> Core<W> {
     }
 
     fn announced_address(&self, id: NodeId) -> Option<&str> {
-        let stored = self.raft.membership().addresses.get(&id);
+        let (announced, membership) = (self.addresses.announced.get(&id)?, self.raft.membership());
         let leads = id != self.us.node && self.raft.leader() == Some(id);
-        let announced = self.addresses.announced.get(&id);
-        announced.filter(|it| leads || it.instead_of.as_ref() == stored).map(|it| &*it.url)
+        let is_current = leads || announced.instead_of.as_ref() == membership.addresses.get(&id);
+        // A leader has missed no replacement, and must store only the addresses of members.
+        let is_foreign = self.raft.is_leader() && !membership.knows(id, announced.incarnation);
+        (is_current && !is_foreign).then_some(&announced.url)
     }
 
     /// The stored address of a member, or the listed one while the list is in use.

@@ -308,14 +308,17 @@ impl Sim {
         }
         // Before anything of it is sent: what is sent is compared with what was seen.
         self.check(node)?;
-        if let Some(core) = &self.nodes[node].core
-            && self.nodes[node].config.as_ref() != Some(core.raft().membership())
-        {
-            let config = core.raft().membership().clone();
-            let leads = core.raft().is_leader();
-            self.follow(node, config);
-            if leads {
-                self.check_under_way(node)?;
+        let it = &mut self.nodes[node];
+        if let Some(core) = &it.core {
+            let is_changed = it.config.as_ref() != Some(core.raft().membership());
+            if is_changed || self.plan.moves {
+                follow(&mut it.urls, core);
+            }
+            if is_changed {
+                it.config = Some(core.raft().membership().clone());
+                if core.raft().is_leader() {
+                    self.check_under_way(node)?;
+                }
             }
         }
         self.carry_out(node, work);
@@ -426,14 +429,6 @@ impl Sim {
         }
     }
 
-    /// Connections follow the membership, as in the shell; those to former members stay.
-    fn follow(&mut self, node: usize, config: Membership) {
-        let it = &mut self.nodes[node];
-        it.config = Some(config);
-        let known = it.core.as_ref().into_iter().flat_map(Core::addresses);
-        it.urls.extend(known.map(|(id, url)| (id, url.to_owned())));
-    }
-
     /// Who listens where this node believes `to` to be. Where nobody does, it tries the address in
     /// its settings now and then, which an operator has corrected.
     pub(super) fn reached(&mut self, node: usize, to: NodeId) -> Option<usize> {
@@ -460,12 +455,7 @@ impl Sim {
             return Ok(());
         }
         self.nodes[node].met.insert(from, now);
-        self.event(node, Event::Located(from, packet.incarnation, there))?;
-        if let Some(core) = &self.nodes[node].core {
-            let config = core.raft().membership().clone();
-            self.follow(node, config);
-        }
-        Ok(())
+        self.event(node, Event::Located(from, packet.incarnation, there))
     }
 
     pub(super) fn deliver(&mut self, node: usize, bytes: &[u8]) -> Result<(), Violation> {
@@ -647,4 +637,13 @@ pub(super) fn db_options() -> DbOptions {
 
 pub(super) fn db_path() -> PathBuf {
     "/db.mmapd".into()
+}
+
+/// Connections follow the core's addresses, as in a real node. Those to former members stay.
+fn follow(urls: &mut BTreeMap<NodeId, String>, core: &Core<Wait>) {
+    for (id, url) in core.addresses() {
+        if urls.get(&id).is_none_or(|known| known != url) {
+            urls.insert(id, url.to_owned());
+        }
+    }
 }
