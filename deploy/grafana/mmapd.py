@@ -105,7 +105,8 @@ ROWS = {
     "Requests": [
         graph("Requests", "reqps", "Client requests by route.",
               (rate("mmapd_http_requests_total", "method, route", CLIENTS), "{{method}} {{route}}"),
-              (rate("mmapd_http_batched_reads_total", "cluster"), "batched Range calls")),
+              (rate("mmapd_http_batched_reads_total", "cluster"), "batched Range calls"),
+              (rate("mmapd_http_paced_requests_total", "cluster"), "paced renewals and probes")),
         graph("Connections refused and evicted", "none", "In the last hour; see limits.connections and connections_per_address.",
               (per_hour("mmapd_http_refused_connections_total", NODE), "refused, {{instance}}"),
               (per_hour("mmapd_http_evicted_connections_total", NODE), "evicted, {{instance}}")),

@@ -46,6 +46,7 @@ mod net;
 mod old_voters;
 mod outdated;
 mod overview;
+mod pacing;
 mod pods;
 mod readers;
 mod remedies;

@@ -15,6 +15,7 @@ use super::cluster_settings::Disagreements;
 use super::error::ApiError;
 use super::key_fetches::KeyFetches;
 use super::monitor::Monitor;
+use super::pacing::{Pacer, QuietSince};
 use super::pending_logins::PendingLogins;
 use super::rates::RateLimiter;
 use super::timings::Timings;
@@ -65,6 +66,7 @@ pub struct Shared {
     pub archiver: archive::Archiver,
     pub(crate) budgets: Budgets,
     pub connections: admission::ConnectionCount,
+    pub pacer: Pacer,
     pub load: Load,
     pub activity: Activity,
     pub(super) rates: RateLimiter,
@@ -117,6 +119,7 @@ impl RequestContext {
             budgets: Budgets::new(&config, memory),
             config,
             connections: admission::ConnectionCount::default(),
+            pacer: Pacer::default(),
             load: Load::new(Instant::now()),
             activity: Activity::new(Instant::now()),
             rates: RateLimiter::default(),
@@ -175,6 +178,7 @@ pub struct Origin {
     /// The first keys that the request was authorized for.
     pub range: OnceLock<KeyRange>,
     pub timings: Timings,
+    pub quiet_since: QuietSince,
     /// The request has been counted for its owner's rate quota, or is exempt.
     pub is_rate_checked: AtomicBool,
     /// Bytes of written keys and values that [`Activity`] has not recorded yet.

@@ -8,6 +8,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::keys::Deletion;
 use super::lease_access::{self, Attachments};
+use super::pacing::pace;
 use super::reads::Reader;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use credentials::auth::{Permission, Verb};
@@ -45,9 +46,10 @@ pub async fn grant(
 /// Returns each lease's TTL in milliseconds, or `None` if it has expired.
 pub async fn renew(
     context: &RequestContext,
-    options: WriteOptions,
+    mut options: WriteOptions,
     ids: Vec<u64>,
 ) -> Result<Committed<Vec<Option<u64>>>, ApiError> {
+    pace(context, &ids, &mut options.timeout).await;
     let committed = propose(context, options, Command::KeepAlive { ids }).await?;
     typed!(committed, Applied::KeptAlive { ttls_ms } => ttls_ms)
 }

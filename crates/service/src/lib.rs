@@ -37,6 +37,7 @@ pub mod monitor;
 mod node_info;
 mod operation;
 mod outage;
+pub mod pacing;
 pub mod peer_requests;
 mod pending_logins;
 mod pinned_view;

@@ -11,11 +11,13 @@ pub enum Phase {
     Raft,
     /// A long read, including its waits for a turn.
     Read,
+    /// Waiting for the next tick of `pacing`. The metrics do not count this time.
+    Pacing,
 }
 
 /// Microseconds for each [`Phase`].
 #[derive(Debug, Default)]
-pub struct Timings([AtomicU64; 3]);
+pub struct Timings([AtomicU64; 4]);
 
 impl Timings {
     /// Adds to a phase until the result is dropped.

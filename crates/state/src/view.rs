@@ -359,6 +359,11 @@ impl View {
         Ok(self.stored_lease(id)?.map(|lease| lease.owner))
     }
 
+    /// The time until a lease expires, without counting its keys. `None`: it does not exist.
+    pub fn lease_left_ms(&self, id: u64) -> Result<Option<u64>, StoreError> {
+        Ok(self.stored_lease(id)?.map(|lease| lease.left_ms(self.time_ms)))
+    }
+
     /// Whether a lease is hidden from a caller with this [`super::Request::lease_scope`].
     #[must_use]
     pub fn is_foreign(&self, id: u64, scope: Option<&Bytes>) -> bool {

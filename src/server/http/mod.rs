@@ -44,6 +44,7 @@ pub async fn serve(
         Arc::clone(&resources.memory),
     );
     acceptor.report_to(context.connections.clone());
+    acceptor.pacer = context.pacer.clone();
     acceptor.availability = handle.availability();
     let node = handle.clone();
     acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);

@@ -37,6 +37,7 @@ use replica::node::Unavailable;
 use replica::repoll::repolled;
 use replica::tasks;
 use service::admission::{ConnectionCount, Memory, TenantId, limit_reached};
+use service::pacing::Pacer;
 use settings::Config;
 use telemetry::metrics;
 
@@ -83,7 +84,7 @@ async fn accept_loop(
 
     let settings = Arc::new(config.clone());
     let unknown_nodes = Arc::new(Semaphore::new(UNKNOWN_NODES));
-    let handshakes = clients.map(Handshakes::new);
+    let handshakes = clients.map(|runtime| Handshakes::new(runtime, acceptor.pacer.clone()));
     let graceful = GracefulShutdown::new();
     let mut reclaim = pin!(acceptor.table.reclaim_forever());
     loop {
@@ -241,6 +242,8 @@ pub struct ConnectionAcceptor {
     /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
     /// their connection, even if all calls fail.
     pub availability: watch::Receiver<Option<Unavailable>>,
+    /// It is suspended while TLS handshakes are queued.
+    pub pacer: Pacer,
     routes: Routes,
     refused: ::metrics::Counter,
 }
@@ -254,6 +257,7 @@ impl ConnectionAcceptor {
             members: MemberAddresses::default(),
             members_use_alpn: Box::new(|| false),
             availability: watch::channel(None).1,
+            pacer: Pacer::default(),
             addresses: PerAddress::new(limits.connections_per_address),
             routes: routes.into(),
             refused: metrics::install().refused_connections.clone(),

@@ -4,12 +4,13 @@
 //! newest connection goes first: in a long queue, the oldest would finish just as its client gives up.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use replica::tasks;
+use service::pacing::Pacer;
 
 /// The handshakes that begin for each thread before other ready tasks run again.
 const PER_THREAD: usize = 4;
@@ -21,9 +22,9 @@ pub(super) struct Handshakes(mpsc::UnboundedSender<oneshot::Sender<()>>);
 
 impl Handshakes {
     /// `runtime` is the one that computes them.
-    pub(super) fn new(runtime: &Handle) -> Self {
+    pub(super) fn new(runtime: &Handle, pacer: Pacer) -> Self {
         let (sender, arrivals) = mpsc::unbounded_channel();
-        tasks::spawn_on(runtime, give_turns(arrivals));
+        tasks::spawn_on(runtime, give_turns(arrivals, pacer));
         Self(sender)
     }
 
@@ -34,13 +35,16 @@ impl Handshakes {
     }
 }
 
-async fn give_turns(mut arrivals: mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
+async fn give_turns(mut arrivals: mpsc::UnboundedReceiver<oneshot::Sender<()>>, pacer: Pacer) {
     let per_round = PER_THREAD * Handle::current().metrics().num_workers();
     while let Some(first) = arrivals.recv().await {
         let mut waiting = VecDeque::from([first]);
         while !waiting.is_empty() {
             waiting.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
             while waiting.pop_front_if(|oldest| oldest.is_closed()).is_some() {}
+            if waiting.len() > 1 {
+                pacer.suspend(Instant::now());
+            }
             for turn in waiting.drain(waiting.len().saturating_sub(per_round)..) {
                 // The connection may have been evicted.
                 let _ = turn.send(());
@@ -63,7 +67,7 @@ mod tests {
             sender.send(arrival).unwrap();
             turns.push(turn);
         }
-        let mut giving = std::pin::pin!(give_turns(arrivals));
+        let mut giving = std::pin::pin!(give_turns(arrivals, Pacer::default()));
         for round in (0..3).rev() {
             assert!(futures_util::FutureExt::now_or_never(&mut giving).is_none());
             let given: Vec<_> =

@@ -30,6 +30,8 @@ use credentials::auth::{AuthStore, Caller, Permission, Verb};
 use replica::node::{RELAYED, ROSTER, wall_ms};
 use service::admission::{Class, TenantId, limit_reached};
 use service::audit::{AuditRecord, AuditedRequest, Ending};
+use service::pacing::QuietSince;
+use service::timings::Phase;
 use service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use telemetry::logs::Line;
 use telemetry::metrics;
@@ -234,6 +236,9 @@ impl Exchange {
                     tenant: admission::Tenant::of(&access, &caller, remote.map(|it| it.ip())),
                     address: remote.map(|it| it.ip()),
                     disconnect: arrival.map(|it| it.disconnect.for_service()),
+                    quiet_since: QuietSince::new(
+                        arrival.and_then(|it| it.client.connection.quiet_since()),
+                    ),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
                     ..Origin::default()
@@ -306,7 +311,8 @@ impl Exchange {
         let now = Instant::now();
         if is_measured {
             let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
-            route.measure(now, &log, origin.map(Arc::as_ref), status, waited);
+            let paced = origin.map_or(Duration::ZERO, |it| it.timings.of(Phase::Pacing));
+            route.measure(now, &log, origin.map(Arc::as_ref), status, waited + paced);
         }
         let error = response.extensions_mut().remove::<ApiError>();
         if let Some(origin) = origin {

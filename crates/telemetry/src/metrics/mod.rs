@@ -128,6 +128,7 @@ pub struct Metrics {
     pub client_memory: Gauge,
     pub memory_waiters: Gauge,
     pub batched_reads: Counter,
+    pub paced_requests: Counter,
     pub dropped_log_lines: Counter,
     pub dropped_audit_lines: Counter,
 }
@@ -368,6 +369,10 @@ impl Metrics {
             batched_reads: counter(
                 "mmapd_http_batched_reads_total",
                 "Single-key gRPC Range calls that were answered in a batch",
+            ),
+            paced_requests: counter(
+                "mmapd_http_paced_requests_total",
+                "Periodic renewals and probes that waited up to 100 ms to share a Raft round",
             ),
             dropped_log_lines: counter(
                 "mmapd_stderr_dropped_lines_total",

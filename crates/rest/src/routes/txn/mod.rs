@@ -25,6 +25,7 @@ use mmapd_http::request::schemas;
 use replica::node::Consistency;
 use service::admission::{ByteShare, Slice, charge, txn_charge};
 use service::keys::TxnResult;
+use service::pacing::pace;
 use service::reads::ReadOptions;
 use service::{ApiError, Committed, RequestContext, keys, reads};
 use state::{Cost, Meter, Op, OpResult, OwnedRecord, Txn, View};
@@ -121,14 +122,18 @@ pub(crate) async fn transact(
 async fn read(
     context: &RequestContext,
     headers: &HeaderMap,
-    options: ReadOptions,
+    mut options: ReadOptions,
     txn: Txn,
     share: ByteShare,
 ) -> Result<Response, ApiError> {
     let (until, fence) = (Instant::now() + options.timeout, fence(headers)?);
     let reader = reads::txn_reader(context, &txn, fence.clone())?;
+    let is_probe = txn.compares.is_empty() && txn.then.is_empty() && fence.is_none();
+    if is_probe && options.consistency == Consistency::Linearizable {
+        pace(context, &[], &mut options.timeout).await;
+    }
     let view = reader.view(context, options).await?;
-    if txn.compares.is_empty() && txn.then.is_empty() && fence.is_none() {
+    if is_probe {
         // Clients probe their node with this, so it must not wait behind long reads.
         let answer = TxnAnswer { succeeded: true, revision: view.revision(), results: Vec::new() };
         return Ok(Json(answer).into_response());
