@@ -247,9 +247,13 @@ impl Renewer {
     /// Creates or renews the lease, and writes the keys that need it.
     async fn refresh(&mut self) -> Result<(), Error> {
         let client = &self.client;
-        let attempt = Some(client.share_of(self.ttl * 2 / 3));
         let mut asked = clock::now();
         let lease = if let Some((lease, origin)) = &self.lease {
+            let left = self.status.borrow().valid_until.saturating_sub(asked);
+            let _turn = client.inner.queue.periodic_turn(left).await;
+            // The machine may have been suspended during that wait.
+            let waited = (clock::now() - asked).min(self.ttl / 6);
+            let attempt = Some(client.share_of(self.ttl * 2 / 3 - waited));
             // A renewal can check only one key.
             for key in &mut self.keys {
                 let call = Call { attempt, ..keep_alive(*lease, origin.clone()) };
@@ -262,6 +266,7 @@ impl Renewer {
             }
             *lease
         } else {
+            let attempt = Some(client.share_of(self.ttl * 2 / 3));
             let (lease, origin) =
                 client.send_grant(Call { attempt, ..grant(self.ttl, None) }).await?;
             self.lease = Some((lease.id, origin));

@@ -234,6 +234,7 @@ async fn renew(
     loop {
         let until = *valid_until.borrow();
         clock::sleep_until(until.saturating_sub(trusted(grace) + ttl * 2 / 3)).await;
+        let turn = client.inner.queue.periodic_turn(until.saturating_sub(clock::now())).await;
         let left = until.saturating_sub(clock::now());
         if left.is_zero() {
             return LATE.into();
@@ -243,6 +244,7 @@ async fn renew(
             answer = client.answer(Call { attempt, ..keep_alive(lease, origin.clone()) }) => answer,
             () = clock::sleep_until(until) => return LATE.into(),
         };
+        drop(turn);
         *locked(&renewal.error) = answer.as_ref().err().cloned();
         match answer {
             Ok(answer) => {
