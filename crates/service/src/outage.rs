@@ -9,7 +9,7 @@ pub(crate) fn outage_hint(context: &RequestContext) -> Option<String> {
     recovery_hint(&context.handle, &context.config).or_else(|| newer_members_hint(context))
 }
 
-/// Names the newer members that this node has rejected, and the remedy.
+/// Names the newer members that this node has rejected, and the remedy. A removed voter can pose as one.
 fn newer_members_hint(context: &RequestContext) -> Option<String> {
     let access = context.access.current();
     let roster = access.roster()?;
@@ -19,12 +19,13 @@ fn newer_members_hint(context: &RequestContext) -> Option<String> {
         format!("node {id} at {}{}", it.url, version.unwrap_or_default())
     };
     let members: Vec<_> = newer.newer_than(roster).map(describe).collect();
+    let id = context.handle.id();
     (!members.is_empty()).then(|| {
         format!(
-            "Node {} has roster version {}, and rejects members that have joined since: {}. Stop \
-             it, replace its tls/roster.json with a newer member's, and start it. Run `mmapd recover` \
-             on it only if those members are lost for good.",
-            context.handle.id(),
+            "Node {id} has roster version {}, and rejects nodes that claim to have joined since: {}. \
+             If you added them, stop node {id}, replace its tls/roster.json with theirs, and start it. \
+             Never copy that file from a removed machine. Run `mmapd recover` on node {id} only if \
+             the newer members are lost for good.",
             roster.version,
             members.join(", ")
         )

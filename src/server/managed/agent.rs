@@ -337,8 +337,9 @@ impl<'a> Agent<'a> {
                 url = member.url,
                 roster = own.roster.version,
                 peer_roster = member.roster_version,
-                "rejecting a member that joined after this node's roster; if this lasts, stop this \
-                 node, replace its tls/roster.json with that member's, and start it"
+                "rejecting a node that claims to have joined after this node's roster; if you added \
+                 it and this lasts, stop this node, replace its tls/roster.json with that member's, \
+                 and start it"
             );
         }
         self.newer_members = newer;

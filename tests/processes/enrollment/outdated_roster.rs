@@ -151,6 +151,10 @@ fn a_removed_voter_with_the_ca_key_adds_no_member() {
     let anonymous = "curl -fsS --cacert 0/data/tls/ca.pem -d @forged/roster.json";
     site.fails(&format!("{anonymous} https://$M0/v1/cluster/roster"), "401");
     assert_eq!(roster(&site, 0), before);
+    wait("a warning against the sender's roster", || {
+        let outage = finding(&site, "mmapctl --endpoint $M0", "no-quorum");
+        outage.observed.find("Never copy that file from a removed machine")
+    });
 
     // The same request succeeds with the key of a member that node 1 still lists.
     forge_member(&site, "endorsed", before, &key(&site, "1/data/tls/node.key"));

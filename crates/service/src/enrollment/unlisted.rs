@@ -50,7 +50,8 @@ pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(),
             context.config.allows_url(&context.certificates, url)
                 && settings::url_problem(url).is_none()
         });
-        if admission::sample("roster offers", Duration::from_mins(1)).is_some() {
+        let is_newer = offer.roster.version > roster.version;
+        if is_newer && admission::sample("roster offers", Duration::from_mins(1)).is_some() {
             let client = context.origin.address.map(|it| it.to_string());
             telemetry::log!(
                 WARN,
@@ -59,7 +60,7 @@ pub fn receive_offer(context: &RequestContext, offer: RosterOffer) -> Result<(),
                 roster = roster.version,
                 peer_roster = offer.roster.version,
                 "rejected the roster of an unknown peer; if this node is outdated, stop it, replace \
-                 its tls/roster.json with a newer member's, and start it"
+                 its tls/roster.json with a current member's, and start it"
             );
         }
         return Err(ApiError::Conflict(error.to_string()));

@@ -83,8 +83,8 @@ impl OldCluster {
     fn roster_remedy(&self, id: NodeId, why: Objection) -> Option<&'static str> {
         match why {
             Objection::HasQuorum | Objection::MayBeNewer if self.newer.contains_key(&id) => Some(
-                "it joined after this node's data ends, so first try to rejoin: replace this node's \
-                 tls/roster.json with that member's, and start this node",
+                "it claims to have joined after this node's data ends; if you added it, first try to \
+                 rejoin: replace this node's tls/roster.json with that member's, and start this node",
             ),
             Objection::UnknownState if self.roster.is_some() && self.data.survivor.is_some() => {
                 Some(
