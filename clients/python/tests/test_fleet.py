@@ -137,22 +137,6 @@ def test_closing_passes_the_turn_on(proxy: Proxy, monkeypatch: pytest.MonkeyPatc
     asyncio.run(asyncio.wait_for(main(), 60))
 
 
-def test_a_watch_ignores_the_timeout_of_an_older_request(proxies: list[Proxy], monkeypatch: pytest.MonkeyPatch) -> None:
-    def hang(transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
-        if request.url.path == "/v1/keys/slow" and not watches:
-            watches.append(db.watch())
-            raise httpx.ReadTimeout("timed out")
-        return send(transport, request)
-
-    watches: list[mmapd.Watch] = []
-    send = httpx.HTTPTransport.handle_request
-    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", hang)
-    with mmapd.Client([each.url for each in proxies], timeout=30, idle_timeout=600) as db:
-        db.get("slow")
-        assert db.put("a", 1) == next(watches[0]).revision
-    assert [sum(b"/watch" in target for target in each.requests) for each in proxies] == [1, 0, 0]
-
-
 def test_idle_connections_are_kept_for_45_s(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = time.monotonic()
     with mmapd.Client(proxy.url) as db:

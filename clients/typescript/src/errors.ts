@@ -14,8 +14,8 @@ export class MmapdError extends Error {
   mayHaveApplied = false;
   /** Pass it to the same call to retry the write safely. */
   idempotencyKey?: string;
-  /** @internal If the node did not respond in time, when the wait for it began. */
-  hungSince?: number;
+  /** @internal Whether the node did not respond in time. */
+  isHung = false;
 }
 
 /** No node completed the request before the deadline. */

@@ -116,7 +116,7 @@ export function transportError(url: string, cause: unknown, attempt: Scope): Mma
   const error = new UnavailableError(`${url}: ${why}`, { cause });
   const isUnsent = /ECONNREFUSED|ENOTFOUND|EAI_AGAIN|CONNECT_TIMEOUT|WRONG.VERSION/i.test(`${code} ${message}`);
   error.mayHaveApplied = !isUnsent && syscall !== "connect";
-  if (attempt.isExpired || /CONNECT_TIMEOUT/.test(String(code))) error.hungSince = attempt.timedSince;
+  error.isHung = attempt.isExpired || /CONNECT_TIMEOUT/.test(String(code));
   return error;
 }
 

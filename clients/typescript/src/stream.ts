@@ -112,8 +112,7 @@ export class ChangeStream {
     const transport = this.#transport;
     const scope = new Scope(signal);
     const url = transport.url(node);
-    // Until the response, any timeout at this node aborts the stream.
-    transport.streams.set(scope, { url, since: Number.NEGATIVE_INFINITY });
+    transport.streams.set(scope, url);
     let probeFailure: unknown;
     try {
       // With `text/event-stream` alone, a node would take a browser for an `EventSource`, and hide errors.
@@ -121,7 +120,6 @@ export class ChangeStream {
       if (this.#position !== undefined) headers["last-event-id"] = String(this.#position);
       const request = { method: "GET", path: "/v1/watch", query: this.#query, headers, origin: this.origin };
       const response = await transport.open(request, node, scope);
-      transport.streams.set(scope, { url, since: now() });
       if (!response.body) return;
       const cluster = clusterOf(response.headers);
       const reader = response.body.getReader();

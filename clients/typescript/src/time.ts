@@ -41,8 +41,6 @@ export function onAbort(signal: AbortSignal | undefined, handler: () => void): (
 export class Scope extends AbortController {
   /** Whether the scope was aborted by its own timeout. */
   isExpired = false;
-  /** When the timeout was last set. */
-  timedSince = Number.NEGATIVE_INFINITY;
   readonly #unlink: (() => void)[];
   #timer?: ReturnType<typeof setTimeout>;
 
@@ -54,7 +52,6 @@ export class Scope extends AbortController {
   /** Replaces the timeout. */
   expireIn(time: number): void {
     clearTimeout(this.#timer);
-    this.timedSince = now();
     // A longer timer would fire at once.
     if (time < 2 ** 31) this.#timer = setTimeout(() => this.#expire(), time);
   }

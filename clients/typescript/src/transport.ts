@@ -73,8 +73,8 @@ export class Transport {
   readonly idleTimeout: number;
   readonly log: Log;
   readonly clusters: Clusters;
-  /** The connections of open streams, with their URLs and the times of their responses. */
-  readonly streams = new Map<Scope, { url: string; since: number }>();
+  /** The connections of open streams, with their URLs. */
+  readonly streams = new Map<Scope, string>();
   /** The current node is this number modulo the number of URLs. */
   node = 0;
   readonly #closed = new AbortController();
@@ -132,7 +132,7 @@ export class Transport {
       throw error;
     }
     this.log.debug(`an attempt at ${this.url(node)} failed: ${failure.message}`);
-    this.#leave(node, failure.hungSince);
+    this.#leave(node, failure.isHung);
     return error;
   }
 
@@ -142,15 +142,13 @@ export class Transport {
     this.#platform.closeIdle?.(this.url(node));
   }
 
-  /** After a timeout, streams leave too, unless the node has responded to them since the request began. */
-  #leave(node: number, hungSince?: number): void {
+  #leave(node: number, isHung: boolean): void {
     // Another request may have moved on already.
     if (this.node === node) this.node++;
     const url = this.url(node);
-    if (hungSince === undefined || url === this.url(this.node)) return;
+    if (!isHung || url === this.url(this.node)) return;
     for (const [stream, at] of this.streams) {
-      if (at.url !== url || at.since > hungSince) continue;
-      stream.abort(new UnavailableError("the node did not respond to another request"));
+      if (at === url) stream.abort(new UnavailableError("the node did not respond to another request"));
     }
   }
 
@@ -250,7 +248,7 @@ export class Transport {
         // Calls with a short timeout would otherwise stay on a hung node for good.
         if (scope.isExpired && now() - asked >= FAIR_WAIT) {
           this.#timedOut(node, asked);
-          this.#leave(node, asked);
+          this.#leave(node, true);
         }
         scope.signal.throwIfAborted();
         const error = this.failOver(failover, failure, node, request.origin);
@@ -357,14 +355,14 @@ export class Transport {
     } catch (cause) {
       const failure = transportError(url, cause, scope);
       failure.mayHaveApplied ||= isResent;
-      if (failure.hungSince !== undefined) this.#timedOut(node, started);
+      if (failure.isHung) this.#timedOut(node, started);
       throw failure;
     }
     if (error) error.mayHaveApplied ||= isResent;
     if (!(error instanceof UnavailableError || error instanceof ConfigError)) {
       this.#timeouts.reset();
       const isCrowded = response.headers.get("mmapd-crowded") === "true";
-      if (node === this.node && this.#placement.skips(node, isCrowded)) this.#leave(node);
+      if (node === this.node && this.#placement.skips(node, isCrowded)) this.#leave(node, false);
     }
     if (!error || error.code) this.#proven.add(url);
     this.clusters.notePredecessors(response.headers);

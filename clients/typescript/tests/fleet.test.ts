@@ -125,29 +125,6 @@ for (const [kind, left] of Object.entries({ lease: 55_500, registration: 60_000 
   });
 }
 
-withNode("a watch ignores the timeout of an older request, unless it is still connecting", async (_, url) => {
-  for (const isConnecting of [false, true]) {
-    using first = await startProxy(url);
-    using second = await startProxy(url);
-    let timeOut: (() => void) | undefined;
-    const hanging = async (target: string, init: RequestInit) => {
-      if (timeOut || !target.includes("/slow")) return fetch(target, init);
-      await new Promise<void>((resolve) => (timeOut = resolve));
-      throw Object.assign(new Error("timed out"), { code: "CONNECT_TIMEOUT" });
-    };
-    await using db = client([first.url, second.url], { idleTimeout, timeout: 60_000, fetch: hanging });
-    const slow = db.get("slow");
-    await until(() => timeOut);
-    if (isConnecting) first.ignored = /watch/;
-    const opening = db.watch();
-    await (isConnecting ? until(() => first.requests.length) : opening);
-    timeOut?.();
-    const [watch] = await Promise.all([opening, slow]);
-    assert.equal(await db.put("a", 1), (await watch.next()).value?.revision);
-    assert.equal(second.requests.join().includes("watch"), isConnecting);
-  }
-});
-
 withNode("idle connections are kept for 45 s, but do not keep the process alive", async (db, url) => {
   const requests: ClientRequest[] = [];
   const note = (message: unknown) => requests.push((message as { request: ClientRequest }).request);

@@ -110,13 +110,13 @@ impl Client {
         let asked = clock::now();
         let mut end = Instant::now() + response_timeout + call.wait + time_for(call.body.len());
         let late = |_| {
-            self.endpoints().record_hang(node, asked);
+            self.endpoints().record_hang(node);
             Error::Broken(format!("{url} did not respond in time"))
         };
         let mut response =
             timeout_at(end, request.send()).await.map_err(late)?.map_err(|error| {
                 if ConnectFailure::of(&error) == ConnectFailure::TimedOut {
-                    self.endpoints().record_hang(node, asked);
+                    self.endpoints().record_hang(node);
                 }
                 failure(url, &error)
             })?;

@@ -4,11 +4,8 @@
 //! fail together thus cause only one switch.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
-
-use super::clock;
 
 /// How often consecutive timeouts double [`Endpoints::backoff`].
 const DOUBLINGS_MAX: u32 = 3;
@@ -28,22 +25,7 @@ struct Endpoint {
     was_crowded: AtomicBool,
     /// Its timeouts since the last success at any endpoint.
     timeouts: AtomicU32,
-    /// When the newest request that has timed out began.
-    hangs: watch::Sender<Duration>,
-}
-
-/// The timeouts at an endpoint of the requests that begin from now on. Earlier ones say nothing about
-/// a node that has just responded.
-#[derive(Debug)]
-pub(super) struct Hangs {
-    newest: watch::Receiver<Duration>,
-    since: Duration,
-}
-
-impl Hangs {
-    pub(super) async fn wait(&mut self) {
-        drop(self.newest.wait_for(|asked| *asked > self.since).await);
-    }
+    hangs: watch::Sender<()>,
 }
 
 impl Endpoints {
@@ -107,27 +89,24 @@ impl Endpoints {
         self.get(node).has_worked.store(true, Ordering::Relaxed);
     }
 
-    /// Makes requests and watches leave a node that has timed out, if there is another one. The
-    /// request began at `asked`, by [`clock::now`].
-    pub(super) fn record_hang(&self, node: usize, asked: Duration) {
+    /// Makes requests and watches leave a node that has timed out, if there is another one.
+    pub(super) fn record_hang(&self, node: usize) {
         if self.switch_from(node) {
             self.get(node).timeouts.fetch_add(1, Ordering::Relaxed);
         }
         if self.count() > 1 {
-            self.get(node).hangs.send_modify(|newest| *newest = asked.max(*newest));
+            self.get(node).hangs.send_replace(());
         }
     }
 
-    pub(super) fn hangs(&self, node: usize) -> Hangs {
-        Hangs { newest: self.get(node).hangs.subscribe(), since: clock::now() }
+    /// Changes at each later [`Self::record_hang`] of this endpoint.
+    pub(super) fn hangs(&self, node: usize) -> watch::Receiver<()> {
+        self.get(node).hangs.subscribe()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Waker};
-
     use super::*;
 
     fn three(avoids_crowded: bool) -> Endpoints {
@@ -155,25 +134,12 @@ mod tests {
         let endpoints = three(true);
         let time_out_twice = |node| {
             let backoff = endpoints.backoff(node);
-            (0..2).for_each(|_| endpoints.record_hang(node, Duration::ZERO));
+            (0..2).for_each(|_| endpoints.record_hang(node));
             backoff
         };
         let backoffs: Vec<_> = (0..13).map(time_out_twice).collect();
         assert_eq!(backoffs, [1, 1, 1, 2, 2, 2, 4, 4, 4, 8, 8, 8, 8]);
         endpoints.record_success();
         assert_eq!(endpoints.backoff(13), 1);
-    }
-
-    #[test]
-    fn a_watch_ignores_the_timeout_of_an_older_request() {
-        let endpoints = three(true);
-        let mut hangs = endpoints.hangs(0);
-        let (since, mut context) = (hangs.since, Context::from_waker(Waker::noop()));
-        let mut wait = pin!(hangs.wait());
-        endpoints.record_hang(0, since);
-        assert!(wait.as_mut().poll(&mut context).is_pending());
-        endpoints.record_hang(0, since + Duration::from_millis(1));
-        endpoints.record_hang(0, since);
-        assert!(wait.poll(&mut context).is_ready());
     }
 }

@@ -7,7 +7,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attempt::FailedAttempt;
 use super::call::{Answer, Call, Kind};
-use super::clock;
 use super::connect;
 use super::error::{Error, OTHER_CLUSTER, Outcome};
 use super::rejection::keep_unknown_outcome;
@@ -153,12 +152,11 @@ impl<'a> Retries<'a> {
     }
 
     async fn attempt(&mut self, node: usize) -> Result<Answer, FailedAttempt> {
-        let asked = clock::now();
         // Boxed, so that queued requests need little memory.
         let attempt = Box::pin(self.client.attempt(&self.call, node, self.whole));
         let result = until(self.limit, attempt).await.unwrap_or_else(|| {
             if self.call.wait.is_zero() {
-                self.client.endpoints().record_hang(node, asked);
+                self.client.endpoints().record_hang(node);
             }
             Err(Error::Broken("the request timed out".into()).into())
         });

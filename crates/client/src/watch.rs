@@ -2,7 +2,7 @@
 //!
 //! A node that is cut off from the quorum still sends progress messages. A watch therefore probes
 //! its node with a linearizable read now and then, and leaves a node that cannot serve it. It also
-//! leaves a node at which a later request of its client has timed out.
+//! leaves a node at which any request of its client has timed out.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use reqwest::Method;
 use serde::Deserialize;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::body::Body;
 use super::call::{Answer, Call, Kind};
-use super::endpoints::Hangs;
 use super::error::{Error, OTHER_CLUSTER};
 use super::grace::Grace;
 use super::history::Change;
@@ -220,7 +220,7 @@ struct Stream {
     parser: Parser,
     /// The node; see [`crate::endpoints`].
     node: usize,
-    hangs: Hangs,
+    hangs: watch::Receiver<()>,
     probing: Option<Task<Probe>>,
     next_probe: Instant,
 }
@@ -291,7 +291,7 @@ impl Watch {
                 }
                 self.probe = (probe.is_ok() || is_unavailable).then_some(probe);
             }
-            () = stream.hangs.wait() => self.fallback = self.stream.take(),
+            _ = stream.hangs.changed() => self.fallback = self.stream.take(),
             () = sleep_until(stream.next_probe), if !is_probing => {
                 let position = self.after.unwrap_or_default();
                 let probe = probe(self.client.clone(), stream.node, position, self.origin.clone());
@@ -345,7 +345,7 @@ impl Watch {
             && let Some(mut fallback) = fallback
         {
             // The attempts to connect may have timed out at this node too.
-            fallback.hangs = self.client.endpoints().hangs(fallback.node);
+            fallback.hangs.mark_unchanged();
             self.stream = Some(fallback);
             return Ok(());
         }

@@ -31,8 +31,6 @@ class Connection:
         self.is_reused = False
         # The endpoint and the cluster, while the connection carries a watch.
         self.stream: tuple[str, str | None] | None = None
-        # When the watch got its response.
-        self.stream_since = math.inf
         self._home = here()
         self._socket: socket.socket | None = None
 

@@ -252,7 +252,7 @@ class Transport:
             pool.discard(connection)
             if isinstance(error, httpx.TimeoutException):
                 self.timeouts.record(url, started)
-                self._leave_hung(node, started)
+                self._leave_hung(node)
                 # If a firewall has dropped the idle connections too, each would cost another timeout.
                 pool.close_idle(url)
             is_closed = isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError)
@@ -269,12 +269,11 @@ class Transport:
         reply = Reply(response, cluster_of(response.headers), node, pool, connection)
         if is_good and request.stream:
             prepared.extensions["timeout"]["read"] = self.idle_timeout
-            connection.stream_since = now()
             connection.stream = (url, reply.cluster)
         else:
             pool.put_back(connection)
         failure = None if is_good else response_error(url, response, has_worked=url in self._proven_urls)
-        self._learn(reply, failure, started)
+        self._learn(reply, failure)
         # A watch that began at a skipped node stays there, and its probes keep their connection.
         if was_current and node in self._placement.skipped and not connection.stream:
             pool.close_idle(url)
@@ -315,7 +314,7 @@ class Transport:
         except httpx.InvalidURL as error:
             raise Error(f"invalid request: {error}") from error
 
-    def _learn(self, reply: Reply, failure: Error | None, started: float) -> None:
+    def _learn(self, reply: Reply, failure: Error | None) -> None:
         if not isinstance(failure, Unavailable | ConfigError):
             self._proven_urls.add(self.url(reply.node))
             reply.pool.responded_at = now()
@@ -324,20 +323,19 @@ class Transport:
             if reply.node == self.node and self._placement.skips(reply.node, is_crowded=is_crowded):
                 self.leave(reply.node)
         elif failure.status == httpx.codes.GATEWAY_TIMEOUT:
-            self._leave_hung(reply.node, started)
+            self._leave_hung(reply.node)
         superseded = self.clusters.superseded
         self.clusters.observe(reply.response.headers, failure.code if failure else None)
         if self.clusters.superseded != superseded:
             self._interrupt_streams(lambda _, cluster: cluster in self.clusters.superseded)
 
-    def _leave_hung(self, node: int, started: float) -> None:
-        """A watch stays if the node has responded to it since the request `started`."""
+    def _leave_hung(self, node: int) -> None:
         self.leave(node)
-        self._interrupt_streams(lambda url, _: url == self.url(node), started)
+        self._interrupt_streams(lambda url, _: url == self.url(node))
 
-    def _interrupt_streams(self, is_affected: Callable[[str, str | None], bool], until: float = math.inf) -> None:
+    def _interrupt_streams(self, is_affected: Callable[[str, str | None], bool]) -> None:
         for connection in self.connections():
-            if connection.stream and connection.stream_since <= until and is_affected(*connection.stream):
+            if connection.stream and is_affected(*connection.stream):
                 connection.interrupt()
 
     def _pool(self) -> Pool:
