@@ -26,12 +26,12 @@ HOSTS = 3
 LOCKS = 75
 CACHED_KEYS = 20
 # In seconds. A lost lease shows within its TTL.
-START, TTL, CUT, RECOVERY_MAX = 15, 10, 15, 30
-EVENTS = ("write", "restart", "kill", "freeze", "cut")
+START, IDLE, TTL, CUT, RECOVERY_MAX = 15, 20, 10, 15, 30
+EVENTS = ("idle", "write", "restart", "kill", "freeze", "cut")
 # Each column's title, its name in a sample, and its decimal places.
 COLUMNS = (("all registered and current after, s", "seconds", 2), ("lost leases", "lost_leases", 0), ("lost locks", "lost_locks", 0),
            ("new peer connections", "peer_connections", 0), ("new client connections", "client_connections", 0),
-           ("clients' longest timer lag, ms", "lag_ms", 0))
+           ("nodes' CPU, cores", "cores", 2), ("clients' longest timer lag, ms", "lag_ms", 0))
 
 
 class FleetMmapd(SecuredMmapd):
@@ -110,6 +110,8 @@ class Fleet:
         self.service, self.command, self.size = service, command, size // HOSTS * HOSTS
         self.hosts: list[Host] = []
         self.version = self.lag_ms = 0
+        # By process ID, so that restarted nodes keep their earlier time.
+        self.cpu_seconds: dict[int, float] = {}
 
     def limit_cpu(self) -> None:
         if self.cgroup:
@@ -121,17 +123,24 @@ class Fleet:
         self.lag_ms = max([self.lag_ms, *(state["lag_ms"] for state in states)])
         return sum(states, Counter())
 
+    def count_cpu_ms(self) -> int:
+        for node, process in self.service.processes.items():
+            if process.returncode is None:
+                self.cpu_seconds[process.pid] = self.service.processor_of(node)
+        return round(1000 * sum(self.cpu_seconds.values()))
+
     def counters(self) -> Counter[str]:
-        return self.state() + Counter(peer_connections=opened_connections(os.getpid()),
+        return self.state() + Counter(peer_connections=opened_connections(os.getpid()), cpu_ms=self.count_cpu_ms(),
                                       client_connections=sum(opened_connections(host.process.pid) for host in self.hosts))
 
     def measure(self, event: str) -> dict[str, float]:
-        before, self.lag_ms = self.counters(), 0
+        before, self.lag_ms, start = self.counters(), 0, time.monotonic()
         try:
             seconds = getattr(self, event)()
         except TimeoutError:
             seconds = float("inf")
-        return {**(self.counters() - before), "seconds": seconds, "lag_ms": self.lag_ms}
+        counted = self.counters() - before
+        return {**counted, "cores": counted["cpu_ms"] / 1000 / (time.monotonic() - start), "seconds": seconds, "lag_ms": self.lag_ms}
 
     def put(self, node: int, key: int = 0) -> bool:
         pair = {"key": f"{PREFIX}config/{key}", "value": str(self.version)}
@@ -166,6 +175,10 @@ class Fleet:
         self.hosts.extend(Host(number, command) for number in range(HOSTS))
         return self.recovery(2, RECOVERY_MAX + START)
 
+    def idle(self) -> float:
+        time.sleep(IDLE)
+        return 0
+
     def write(self) -> float:
         return max(self.recovery(2), self.recovery(2))
 
@@ -175,6 +188,7 @@ class Fleet:
     def interrupt(self, node: int, how: signal.Signals) -> float:
         """Stops a node, so that its clients land on a follower, and brings it back afterwards."""
         self.service.avoid_leader_at(node % 3 + 1)
+        self.count_cpu_ms()
         self.service.signal(node, how)
         seconds = self.recovery((node + 1) % 3 + 1)
         if how == signal.SIGSTOP:

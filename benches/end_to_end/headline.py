@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from figures import middle, three
-from load import Sample
+from load import KEYS, Sample, fill, measured, wrk
 from over_grpc import LEASES, drive, grant_leases, with_baseline
 from restarts import restarts
-from secured import AuditedMmapd, SecuredEtcd, SecuredMmapd, verify_security
+from secured import AuditedMmapd, SecuredEtcd, SecuredMmapd, require, verify_security
 from systems import EtcdGrpc, Mmapd, await_that, its_turn
 
 SECURED = "with TLS between nodes and to clients, and a token that is limited to a prefix (etcd: a simple token)"
@@ -17,10 +17,23 @@ OBJECT_SIZES = {"size": 1024, "max-size": 4096}
 RESTED_BYTES = 80_000_000
 # Puts in one Txn of the load generator's `fill`.
 BATCH = 100
+# The prefix of the loads that use REST.
+REST = "rest-"
 
 
 def network_bytes() -> int:
     return int(Path("/sys/class/net/lo/statistics/tx_bytes").read_text())
+
+
+def drive_rest(setup: Any, service: Any, work: str, **options: int) -> Sample:
+    """Measures one load of wrk. It calls etcd through its JSON gateway."""
+    with its_turn(service):
+        sample: Sample = measured(service, setup.device,
+                                  lambda: wrk(service, work.removeprefix(REST), options["connections"], options["seconds"]))
+    # `fill` may have missed a few keys.
+    require(service, sample.errors <= sample.operations // 100, f"the calls of {work} succeed")
+    setup.say(f"{service.name} {work}: {sample.rate:.1f}/s, {sample.cpu:.0f} us each")
+    return sample
 
 
 class Comparison:
@@ -30,15 +43,16 @@ class Comparison:
         self.setup = setup
         self.kinds = with_baseline(setup, ours, theirs)
         self.services: list[Any] = []
-        columns = ["workload", "mmapd to etcd: min / median / max", "calls/s", "p99 ms", "max ms", "leader CPU us", "follower CPU us",
-                   "disk bytes", "network bytes", *(["mmapd to the baseline", "the baseline to etcd"] if setup.baseline else [])]
+        columns = ["workload", "mmapd to etcd: min / median / max", "etcd's CPU time over mmapd's", "calls/s", "p99 ms", "max ms",
+                   "CPU us", "leader CPU us", "follower CPU us", "disk bytes", "network bytes",
+                   *(["mmapd to the baseline", "the baseline to etcd"] if setup.baseline else [])]
         names = "mmapd, etcd, the baseline" if setup.baseline else "mmapd, etcd"
-        self.lines = ["", f"Cells list {names}. Costs are per call; bytes are those of all three nodes.", "",
+        self.lines = ["", f"Cells list {names}. Costs are per call, and those of all three nodes unless a column names one.", "",
                       f"| {' | '.join(columns)} |", "|---" * len(columns) + "|"]
 
     def measure(self, service: Any, work: str, **options: int) -> Sample:
         before = network_bytes()
-        sample = drive(self.setup, service, work, **options)
+        sample = (drive_rest if work.startswith(REST) else drive)(self.setup, service, work, **options)
         sample.network = (network_bytes() - before) / sample.operations
         return sample
 
@@ -81,10 +95,11 @@ class Comparison:
         pairs = [(ours, etcd), *([(ours, baseline[0]), (baseline[0], etcd)] if baseline else [])]
         ratios = [three([one.rate / other.rate for one, other in zip(*pair, strict=True)], 2) for pair in pairs]
         cells = [", ".join(middle([getattr(it, field) for it in own], digits) for own in samples)
-                 for field, digits in (("rate", 1), ("p99", 1), ("leader_cpu", 0), ("follower_cpu", 0), ("device", 0),
-                                       ("network", 0))]
+                 for field, digits in (("rate", 1), ("p99", 1), ("cpu", 0), ("leader_cpu", 0), ("follower_cpu", 0),
+                                       ("device", 0), ("network", 0))]
         cells.insert(2, ", ".join(f"{max(it.longest for it in own):.0f}" for own in samples))
-        self.lines.append(f"| {' | '.join([title, ratios[0], *cells, *ratios[1:]])} |")
+        cpu = three([theirs.cpu / own.cpu for own, theirs in zip(ours, etcd, strict=True)], 2)
+        self.lines.append(f"| {' | '.join([title, ratios[0], cpu, *cells, *ratios[1:]])} |")
 
 
 def audited_puts(table: Comparison) -> None:
@@ -129,6 +144,11 @@ def headline(setup: Any) -> list[str]:
     for title, work in (("Put", "put"), ("linearizable Range", "get")):
         for clients in (64, 1000):
             row(title, work, clients)
+    for service in table.services:
+        with its_turn(service):
+            fill(service)
+    for title, work in (("PUT", "put"), ("linearizable GET", "get")):
+        row(f"REST {title} of {KEYS} keys (etcd: its gateway)", REST + work, 64)
     for service in table.services:
         grant_leases(setup, service)
     row("LeaseKeepAlive, one at a time", "keepalive", 1000, leases=LEASES)

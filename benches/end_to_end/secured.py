@@ -7,13 +7,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from systems import EtcdGrpc, Mmapd, ask, await_that, free_ports
+from systems import EtcdGrpc, EtcdJson, Mmapd, ask, await_that, free_ports
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 from tests.support.nodes import ManagedCluster, tls_opener
 
 # All keys of benches/grpc have this prefix.
 PREFIX = "/registry/pods/"
+# All keys of wrk.lua have this one.
+REST_PREFIX = "bench/"
 TEAM = "team"
 
 
@@ -59,7 +61,7 @@ class SecuredMmapd(Mmapd):
 
     # The team's permissions.
     verbs: tuple[str, ...] = ("read", "write")
-    prefixes: tuple[str, ...] = (PREFIX,)
+    prefixes: tuple[str, ...] = (PREFIX, REST_PREFIX)
 
     def start(self) -> None:
         assert self.binary
@@ -121,7 +123,7 @@ class AuditedMmapd(SecuredMmapd):
         await_that(f"revision {revision:.0f} is restorable", is_archived, pause=0.2)
 
 
-class SecuredEtcd(EtcdGrpc):
+class SecuredEtcd(EtcdGrpc, EtcdJson):
     """etcd in its fastest secure configuration.
 
     Its default, simple tokens, are cheaper to check than the JWTs that its documentation recommends for production. gRPC
@@ -141,7 +143,8 @@ class SecuredEtcd(EtcdGrpc):
         self.grpc = {node: f"127.0.0.1:{port}" for node, port in zip(self.bases, ports, strict=False)}
         super().start()
         for command in ("user add root:root", "user grant-role root root", f"role add {TEAM}",
-                        f"role grant-permission {TEAM} --prefix readwrite {PREFIX}", f"user add {TEAM}:{TEAM}",
+                        f"role grant-permission {TEAM} --prefix readwrite {PREFIX}",
+                        f"role grant-permission {TEAM} --prefix readwrite {REST_PREFIX}", f"user add {TEAM}:{TEAM}",
                         f"user grant-role {TEAM} {TEAM}", "auth enable"):
             subprocess.run(["etcdctl", f"--endpoints=https://{self.grpc[1]}", f"--cacert={self.ca}", *command.split()],
                            check=True, capture_output=True)
@@ -164,6 +167,10 @@ class SecuredEtcd(EtcdGrpc):
                  "peer-cert-file": "node.pem", "peer-key-file": "node.key", "peer-trusted-ca-file": self.ca,
                  "peer-client-cert-auth": "true", "auth-token": self.auth_token, "auth-token-ttl": 86_400}
         self.spawn(node, [self.binary, *(f"--{name}={value}" for name, value in flags.items())])
+
+    def requests(self, what: str, node: int) -> Any:
+        base, (*request, headers) = super().requests(what, node)
+        return base, (*request, {**headers, "Authorization": self.token})
 
     def voter_urls(self) -> list[str]:
         members = post(self, "/v3/cluster/member/list", {}, self.token)[1]["members"]
