@@ -98,7 +98,7 @@ class Comparison:
                  for field, digits in (("rate", 1), ("p99", 1), ("cpu", 0), ("leader_cpu", 0), ("follower_cpu", 0),
                                        ("device", 0), ("network", 0))]
         cells.insert(2, ", ".join(f"{max(it.longest for it in own):.0f}" for own in samples))
-        cpu = three([theirs.cpu / own.cpu for own, theirs in zip(ours, etcd, strict=True)], 2)
+        cpu = three([theirs.cpu / own.cpu for own, theirs in zip(ours, etcd, strict=True) if own.cpu and theirs.cpu], 2)
         self.lines.append(f"| {' | '.join([title, ratios[0], cpu, *cells, *ratios[1:]])} |")
 
 
