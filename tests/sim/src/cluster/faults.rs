@@ -55,7 +55,7 @@ impl Sim {
                 }
             }
             5 => {
-                self.nodes[node].paused = true;
+                self.nodes[node].paused = self.nodes[node].core.is_some();
                 let length = 50_000 + self.rng.below(1_500_000);
                 self.later(length, Happening::Resume { node });
             }

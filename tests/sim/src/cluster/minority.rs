@@ -14,7 +14,7 @@ use std::rc::Rc;
 use engine::{Answer, Event};
 
 use super::tasks::{POLL_US, Task};
-use super::{Plan, Sim, Violation, catalog, checks, node_of};
+use super::{Happening, Plan, Sim, Violation, catalog, checks, id_of, node_of};
 use crate::quorum::{Survivor, choose_dead, must_serve};
 
 /// How long the rest may take. It covers elections of last resort, and a snapshot.
@@ -81,10 +81,25 @@ impl Sim {
         running.filter(|it| !it.raft.is_amnesiac()).collect()
     }
 
+    /// Checks the simulator itself. A node without ticks looks like a bug that prevents elections.
+    fn check_clocks_run(&self) -> Result<(), Violation> {
+        let mut ticks = vec![0; self.nodes.len()];
+        for due in &self.queue {
+            if let Happening::Tick { node, lifetime } = due.what {
+                ticks[node] += usize::from(self.lives(node, lifetime));
+            }
+        }
+        match (0..ticks.len()).find(|node| self.is_running(*node) && ticks[*node] != 1) {
+            Some(node) => Err(Violation(format!("{} has {} timers", id_of(node), ticks[node]))),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn serve_without_minority(&mut self) -> Result<(), Violation> {
         let (absentee, leader) = (self.dead.pop(), self.leader());
         // No time passes while all nodes run.
         self.heal_all()?;
+        self.check_clocks_run()?;
         self.forget_rotten();
         let task = self.task();
         let dead = choose_dead(self.survivors(), self.ruling(), |bound| task.below(bound));

@@ -158,7 +158,6 @@ impl Sim {
         }
         it.frontend = Some(requests::Frontend::new(&core));
         it.core = Some(core);
-        it.paused = false;
         let lifetime = it.lifetime;
         let jitter = self.rng.below(TICK_US);
         self.later(jitter, Happening::Tick { node, lifetime });
@@ -609,11 +608,11 @@ impl Sim {
             return Ok(());
         }
         self.nodes[node].paused = false;
-        // Messages first, then one tick for all that were missed.
+        // Messages first, then one tick for all that were missed. Other ticks are those of earlier processes.
         let held = std::mem::take(&mut self.nodes[node].held);
         let (ticks, others): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|what| matches!(what, Happening::Tick { .. }));
-        for what in others.into_iter().chain(ticks.into_iter().take(1)) {
+        for what in others.into_iter().chain(ticks) {
             self.happen(what)?;
         }
         Ok(())
