@@ -19,10 +19,10 @@ const FRACTION: u32 = 20;
 
 /// Decides which calls wait. Clones share the state.
 #[derive(Clone, Debug)]
-pub struct Pacer(Arc<Mutex<Rate>>);
+pub struct Pacer(Arc<Mutex<State>>);
 
 #[derive(Debug)]
-struct Rate {
+struct State {
     start: Instant,
     /// The second since `start` to which `calls` belongs.
     second: u64,
@@ -34,34 +34,35 @@ struct Rate {
 impl Default for Pacer {
     fn default() -> Self {
         let start = Instant::now();
-        let rate = Rate { start, second: 0, calls: 0, previous_calls: 0, suspended_until: start };
-        Self(Arc::new(Mutex::new(rate)))
+        let state = State { start, second: 0, calls: 0, previous_calls: 0, suspended_until: start };
+        Self(Arc::new(Mutex::new(state)))
     }
 }
 
 impl Pacer {
-    fn rate(&self) -> MutexGuard<'_, Rate> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lets no call wait for a second. While handshakes are queued, a further delay would make more
     /// clients time out and reconnect.
     pub fn suspend(&self, now: Instant) {
-        self.rate().suspended_until = now + SECOND;
+        self.state().suspended_until = now + SECOND;
     }
 
     /// Counts a periodic call, and returns the tick for which it should wait.
     fn next_tick(&self, now: Instant) -> Option<Instant> {
-        let mut rate = self.rate();
-        let elapsed = now.saturating_duration_since(rate.start);
-        if elapsed.as_secs() > rate.second {
-            rate.previous_calls = if elapsed.as_secs() == rate.second + 1 { rate.calls } else { 0 };
-            (rate.second, rate.calls) = (elapsed.as_secs(), 0);
+        let mut state = self.state();
+        let elapsed = now.saturating_duration_since(state.start);
+        if elapsed.as_secs() > state.second {
+            state.previous_calls =
+                if elapsed.as_secs() == state.second + 1 { state.calls } else { 0 };
+            (state.second, state.calls) = (elapsed.as_secs(), 0);
         }
-        rate.calls = rate.calls.saturating_add(1);
-        let is_frequent = rate.calls.max(rate.previous_calls) > CALLS_MIN;
+        state.calls = state.calls.saturating_add(1);
+        let is_frequent = state.calls.max(state.previous_calls) > CALLS_MIN;
         let since_tick = Duration::new(0, elapsed.subsec_nanos() % TICK.subsec_nanos());
-        (is_frequent && now >= rate.suspended_until).then(|| now + (TICK - since_tick))
+        (is_frequent && now >= state.suspended_until).then(|| now + (TICK - since_tick))
     }
 }
 
@@ -91,16 +92,20 @@ pub async fn pace(context: &RequestContext, leases: &[u64], timeout: &mut Durati
         return;
     }
     let Some(tick) = context.pacer.next_tick(now) else { return };
-    let has_time = |id: &u64| {
-        let left_ms = context.handle.stale_view().lease_left_ms(*id).ok().flatten();
-        left_ms.is_some_and(|ms| Duration::from_millis(ms) >= FRACTION * TICK)
-    };
-    if tick - now <= *timeout / FRACTION && leases.iter().all(has_time) {
+    if tick - now <= *timeout / FRACTION && have_time(context, leases) {
         telemetry::metrics::install().paced_requests.increment(1);
         let _timer = context.origin.timings.start(Phase::Pacing);
         tokio::time::sleep_until(tick.into()).await;
         *timeout -= tick - now;
     }
+}
+
+fn have_time(context: &RequestContext, leases: &[u64]) -> bool {
+    let view = context.handle.stale_view();
+    leases.iter().all(|id| {
+        let left_ms = view.lease_left_ms(*id).ok().flatten();
+        left_ms.is_some_and(|ms| Duration::from_millis(ms) >= FRACTION * TICK)
+    })
 }
 
 #[cfg(test)]
@@ -109,7 +114,7 @@ mod tests {
 
     /// Makes `count` calls at this time. Returns the tick of the last, also in milliseconds.
     fn call(pacer: &Pacer, ms: u64, count: u32) -> Option<u128> {
-        let start = pacer.rate().start;
+        let start = pacer.state().start;
         let ticks = (0..count).map(|_| pacer.next_tick(start + Duration::from_millis(ms)));
         Some((ticks.collect::<Vec<_>>().pop()?? - start).as_millis())
     }
@@ -131,7 +136,7 @@ mod tests {
     fn no_call_waits_for_a_second_after_handshakes_were_queued() {
         let pacer = Pacer::default();
         assert_eq!(call(&pacer, 10, 2 * CALLS_MIN), Some(100));
-        let start = pacer.rate().start;
+        let start = pacer.state().start;
         pacer.suspend(start + Duration::from_millis(20));
         assert_eq!(call(&pacer, 1019, 1), None);
         assert_eq!(call(&pacer, 1020, 1), Some(1100));

@@ -110,7 +110,7 @@ impl<W> Core<W> {
 
     /// Uses the address that another incarnation of a member has announced, if its message shows that
     /// it is ahead of this node.
-    pub(super) fn locate_successor(&mut self, incarnation: u64, envelope: &Envelope) {
+    pub(super) fn locate_replacement(&mut self, incarnation: u64, envelope: &Envelope) {
         let is_ahead = match envelope.message {
             Message::PreVote { last } | Message::Vote { last, .. } => last > self.raft.last(),
             Message::Append { .. } | Message::Heartbeat { .. } => envelope.term >= self.raft.term(),

@@ -182,7 +182,7 @@ impl<W> Core<W> {
             self.incarnations.foreign.insert(from, (*known, self.ticks));
         }
         let Content::Protocol(envelope) = &packet.content else { return true };
-        self.locate_successor(incarnation, envelope);
+        self.locate_replacement(incarnation, envelope);
         match envelope.message {
             Message::PreVoteReply { .. }
             | Message::VoteReply { .. }

@@ -112,7 +112,7 @@ pub(crate) struct Connection {
     /// When it began to wait for a request head, in microseconds, or [`BUSY`] or [`CLOSED`].
     waits_since: AtomicU64,
     /// What `waits_since` was when the latest request arrived, and when the one before it did.
-    waited_since: [AtomicU64; 2],
+    previous_waits: [AtomicU64; 2],
     /// The caller of its latest request, or [`TenantId::UNKNOWN`] while it is pending.
     caller: AtomicU64,
     /// Requests in progress on HTTP/2.
@@ -221,7 +221,7 @@ impl Table {
             table: Arc::clone(self),
             id: open.next_id,
             waits_since: AtomicU64::new(self.now()),
-            waited_since: [const { AtomicU64::new(BUSY) }; 2],
+            previous_waits: [const { AtomicU64::new(BUSY) }; 2],
             caller: AtomicU64::new(TenantId::UNKNOWN.0),
             streams: AtomicU64::new(0),
             unsent: AtomicU64::new(0),
@@ -376,7 +376,7 @@ impl Connection {
     /// be handled.
     pub(super) fn end_wait(&self) -> bool {
         let since = self.waits_since.swap(BUSY, Ordering::Relaxed);
-        let [latest, before] = &self.waited_since;
+        let [latest, before] = &self.previous_waits;
         before.store(latest.load(Ordering::Relaxed), Ordering::Relaxed);
         latest.store(since, Ordering::Relaxed);
         since != CLOSED
@@ -385,7 +385,7 @@ impl Connection {
     /// Since then, only one request has preceded the latest. `None` for the first request, and if
     /// requests overlap.
     pub(crate) fn quiet_since(&self) -> Option<std::time::Instant> {
-        let [latest, before] = self.waited_since.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let [latest, before] = self.previous_waits.each_ref().map(|it| it.load(Ordering::Relaxed));
         let has_waited = latest.max(before) < CLOSED;
         has_waited.then(|| self.table.start.into_std() + Duration::from_micros(before))
     }
