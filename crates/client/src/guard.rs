@@ -147,8 +147,8 @@ impl Client {
                 lock.as_ref().err().is_none_or(|it| it.is("conflict") || it.is("not-found"));
             if !(is_lost && is_answered && wait.is_some_and(|wait| !wait.is_zero())) {
                 let (lock, origin) = lock?;
-                let held =
-                    HeldLock { client: self.clone(), lock, origin, valid_until, etcd_key: None };
+                let client = self.without_deadline();
+                let held = HeldLock { client, lock, origin, valid_until, etcd_key: None };
                 let (monitor, evicted) = monitor(&held, ttl);
                 return Ok(LockGuard { held, monitor, evicted, session, is_released: false });
             }

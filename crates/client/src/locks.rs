@@ -13,7 +13,7 @@ use super::grace::Grace;
 use super::keys::none_if_missing;
 use super::origin::{ClusterId, Grant, Use};
 use super::path;
-use super::transport::Client;
+use super::transport::{Client, WAIT_MAX};
 use super::types::bytes_of;
 use api::answers::{self, LockHeld, LockPage};
 use api::requests::LockRequest;
@@ -24,8 +24,6 @@ pub(super) const TTL: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_secs(10);
 /// The same after a rejection, to learn soon whether the credentials are accepted again.
 const SHORT_POLL: Duration = Duration::from_millis(100);
-/// Longer waits are shortened to a century, so that deadlines do not overflow.
-const WAIT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// A lock that a client holds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -78,7 +78,9 @@ impl<'a> Retries<'a> {
     async fn run(mut self, start: Instant) -> Result<Answer, Error> {
         let settings = &self.client.inner.settings;
         let endpoints = self.client.endpoints();
-        let mut end = start + settings.connect_deadline.min(settings.deadline);
+        let deadline = self.client.deadline.unwrap_or(settings.deadline);
+        let mut end = start + settings.connect_deadline.min(deadline);
+        let mut warn_at = self.client.deadline.map(|_| start + settings.deadline);
         let mut pause = settings.pause;
         let mut attempt = 0;
         let mut causes = BTreeMap::new();
@@ -104,7 +106,7 @@ impl<'a> Retries<'a> {
                 leaderless.remove(&endpoint);
             }
             if !matches!(error, Error::Unreachable(_)) {
-                end = start + settings.deadline + self.call.wait;
+                end = start + deadline + self.call.wait;
             }
             let may_again = self.may_retry(&error) && !error.is(OTHER_CLUSTER);
             if !error.is_retryable() || !may_again || attempt >= settings.attempts {
@@ -127,6 +129,9 @@ impl<'a> Retries<'a> {
             let left = end.min(self.limit.unwrap_or(end)) - Instant::now();
             if rest >= left {
                 break error;
+            }
+            if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+                log::warn!("still waiting for the cluster: {error}");
             }
             if let Some(notify) = settings.on_no_leader.filter(|_| !leaderless.is_empty()) {
                 notify(start.elapsed());

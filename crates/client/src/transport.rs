@@ -19,6 +19,9 @@ use super::session::Sessions;
 use super::types::fence;
 use api::show_duration;
 
+/// Longer waits are shortened to a century, so that deadlines do not overflow.
+pub(super) const WAIT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
+
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) settings: Builder,
@@ -37,6 +40,8 @@ pub struct Client {
     pub(super) scope: Scope,
     /// See [`Client::with_timeout`].
     pub(super) timeout: Option<Duration>,
+    /// See [`Client::with_deadline`].
+    pub(super) deadline: Option<Duration>,
     fence: Option<Arc<Fence>>,
 }
 
@@ -57,7 +62,13 @@ impl Client {
             releases: Releases::default(),
             settings,
         };
-        Self { inner: Arc::new(inner), scope: Scope::default(), timeout: None, fence: None }
+        Self {
+            inner: Arc::new(inner),
+            scope: Scope::default(),
+            timeout: None,
+            deadline: None,
+            fence: None,
+        }
     }
 
     /// Returns a client whose writes happen only while `lock` is held with `token`. The service
@@ -87,8 +98,21 @@ impl Client {
         Self { timeout: Some(timeout), ..self.clone() }
     }
 
+    /// Returns a client that retries its requests for `deadline` instead of [`Builder::deadline`], to
+    /// wait out an outage. A request that outlasts the builder's deadline logs a warning.
+    ///
+    /// Lock guards and background tasks keep the builder's deadline.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        Self { deadline: Some(deadline.min(WAIT_MAX)), ..self.clone() }
+    }
+
+    pub(super) fn without_deadline(&self) -> Self {
+        Self { deadline: None, ..self.clone() }
+    }
+
     pub(super) fn without_timeout(&self) -> Self {
-        Self { timeout: None, ..self.clone() }
+        Self { timeout: None, ..self.without_deadline() }
     }
 
     /// The cluster that has responded last. `None` before the first response, and with servers
