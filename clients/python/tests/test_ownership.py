@@ -56,6 +56,16 @@ def test_a_registration_returns_after_an_overlap_but_not_after_a_deletion(db: mm
     assert db.get("deleted") is None
 
 
+def test_a_registration_is_active_again_once_its_key_is_restored(db: mmapd.Client) -> None:
+    registration = db.register("web", "here", ttl=5)
+    entry = db.get("web")
+    assert entry
+    db.delete("web")
+    until(lambda: not registration.active)
+    db.put("web", "here", lease=entry.lease)
+    until(lambda: registration.active)
+
+
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_child_follows_changes_but_holds_nothing(db: mmapd.Client) -> None:
     def child() -> None:

@@ -5,10 +5,13 @@ import { quote } from "./log.js";
 import { asWrite, putRequest, type Request } from "./protocol.js";
 import { isGone, Renewer } from "./renewer.js";
 import { Resource, type Session } from "./session.js";
-import { now, sleep } from "./time.js";
+import { now, sleep, sleepInBackground } from "./time.js";
 import { type Key, keyText, percentEncode, type Value } from "./values.js";
 
-/** A key that exists while this process lives. It is written again if a lease's end removes it, but not after a deletion. */
+/**
+ * A key that exists while this process lives. It is written again if a lease's end removes it, but not after a deletion.
+ * A deleted key that is restored on the same lease, as by `mmapctl undo`, is registered again.
+ */
 export class Registration extends Resource {
   readonly #renewer: Renewer;
   readonly #key: Uint8Array;
@@ -73,12 +76,13 @@ export class Registration extends Resource {
   }
 
   #learn(found: string | null): void {
+    if (this.#state === "deleted" && found !== "attached") return;
     // With "missing", the history no longer has the cause.
     if (found === "expired" || (found === "missing" && this.#state === "replaced")) {
       this.#state = "unwritten";
     } else if (found === "deleted" || found === "missing") {
       this.#state = "deleted";
-      this.#warn("has ended, because its key was deleted");
+      this.#warn("is inactive, because its key was deleted");
     } else if (found === "attached" || found === "replaced") {
       // Writing the key back would make two instances overwrite each other without end.
       if (found === "replaced" && this.#state !== found) this.#warn("was overwritten by another client");
@@ -87,23 +91,26 @@ export class Registration extends Resource {
   }
 
   async #keep(signal: AbortSignal): Promise<void> {
-    while (this.#state !== "deleted") {
+    // A deleted key can return only on its lease.
+    while (this.#state !== "deleted" || this.#renewer.id) {
+      // The wait for that must not keep the process alive.
+      const pause = this.#state === "deleted" ? sleepInBackground : sleep;
       try {
         if (this.#state === "unwritten") {
           await this.#refresh(signal);
         } else {
-          await this.#renewer.sleepUntilDue(signal);
+          await this.#renewer.sleepUntilDue(signal, pause);
           await this.#renewer.inTurn(signal, (waited) => this.#refresh(signal, waited));
         }
       } catch (error) {
         if (signal.aborted) return;
         if (!this.#error) this.#warn(`failed, and is retried: ${error}`);
-        this.#error = error as Error;
+        if (this.#state !== "deleted") this.#error = error as Error;
         if (isGone(error)) {
           this.#renewer.id = 0;
-          this.#state = "unwritten";
+          if (this.#state !== "deleted") this.#state = "unwritten";
         } else {
-          await sleep(this.#renewer.ttl / 3, signal).catch(() => {});
+          await pause(this.#renewer.ttl / 3, signal).catch(() => {});
         }
       }
     }

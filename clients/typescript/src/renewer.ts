@@ -88,8 +88,8 @@ export class Renewer {
     }
   }
 
-  sleepUntilDue(signal: AbortSignal): Promise<void> {
-    return sleepUntil(() => this.validUntil - (this.ttl * 2) / 3, signal);
+  sleepUntilDue(signal: AbortSignal, pause = sleep): Promise<void> {
+    return sleepUntil(() => this.validUntil - (this.ttl * 2) / 3, signal, pause);
   }
 
   inTurn(signal: AbortSignal, renew: (waited: number) => Promise<void>): Promise<void> {

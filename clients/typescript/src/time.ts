@@ -56,6 +56,11 @@ export class Scope extends AbortController {
     if (time < 2 ** 31) this.#timer = setTimeout(() => this.#expire(), time);
   }
 
+  /** Lets the process exit before the timeout. */
+  unref(): void {
+    this.#timer?.unref?.();
+  }
+
   #expire(): void {
     this.isExpired ||= !this.signal.aborted;
     this.abort(new Error("no response in time"));
@@ -74,15 +79,27 @@ export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<
   });
 }
 
-export async function sleep(time: number, ...signals: (AbortSignal | undefined)[]): Promise<void> {
+type Signals = (AbortSignal | undefined)[];
+
+export function sleep(time: number, ...signals: Signals): Promise<void> {
+  return wait(time, signals, true);
+}
+
+/** Like `sleep`, but does not keep the process alive. */
+export function sleepInBackground(time: number, ...signals: Signals): Promise<void> {
+  return wait(time, signals, false);
+}
+
+async function wait(time: number, signals: Signals, keepsAlive: boolean): Promise<void> {
   const scope = new Scope(...signals);
   scope.expireIn(Math.max(time, 0));
+  if (!keepsAlive) scope.unref();
   await new Promise<void>((resolve) => onAbort(scope.signal, resolve));
   scope.end();
   for (const signal of signals) signal?.throwIfAborted();
 }
 
 /** Timers stop while the machine is suspended, so this sleeps in short steps. */
-export async function sleepUntil(time: () => number, signal: AbortSignal): Promise<void> {
-  while (now() < time()) await sleep(Math.min(time() - now(), 250), signal);
+export async function sleepUntil(time: () => number, signal: AbortSignal, pause = sleep): Promise<void> {
+  while (now() < time()) await pause(Math.min(time() - now(), 250), signal);
 }

@@ -191,6 +191,17 @@ withNode("a registration returns after its lease is gone", async (db, url) => {
   assert.equal(await db.get("web/1"), undefined);
 });
 
+withNode("a registration is active again once its key is restored", async (db) => {
+  const registration = await db.register("web/1", "here", { ttl: 5000 });
+  const lease = (await db.get("web/1"))?.lease;
+  await db.delete("web/1");
+  while (!registration.error) await sleep(10);
+  assert.equal(registration.active, false);
+  await db.put("web/1", "here", { lease });
+  while (!registration.active) await sleep(10);
+  assert.equal(registration.error, undefined);
+});
+
 test("a context is used only for its endpoints", async (t) => {
   const home = mkdtempSync(`${tmpdir()}/mmapd-`);
   t.after(() => rmSync(home, { recursive: true }));

@@ -21,7 +21,8 @@ use api::headers::{CHECK_KEY, KEY_STATE};
 /// Keys on one lease, which a background task renews through outages.
 ///
 /// A key is written again if it disappears with a lease, but not if somebody deletes or overwrites
-/// it. Dropping the registration removes the keys in the background; see [`Client::released`].
+/// it. A deleted key that is restored on the same lease, as by `mmapctl undo`, is registered again.
+/// Dropping the registration removes the keys in the background; see [`Client::released`].
 #[derive(Debug)]
 pub struct Registration {
     client: Client,
@@ -85,6 +86,7 @@ impl Client {
             keys: keys.collect(),
             ttl,
             lease: None,
+            lease_until: Duration::ZERO,
             status: reports,
         };
         let running = Some((end, Task::spawn(renewer.run(wanted_receiver, ending))));
@@ -160,8 +162,15 @@ impl Key {
     fn update(&mut self, reported: Option<&str>) {
         let name = String::from_utf8_lossy(&self.name);
         let was_replaced = self.state == KeyState::Replaced;
+        let was_deleted = self.state == KeyState::Deleted;
         self.state = match reported {
-            Some("attached") => KeyState::Attached,
+            Some("attached") => {
+                if was_deleted {
+                    log::info!("the registered key {name:?} was restored");
+                }
+                KeyState::Attached
+            }
+            _ if was_deleted => KeyState::Deleted,
             Some("replaced") if !was_replaced => {
                 log::warn!("another client has overwritten the registered key {name:?}");
                 KeyState::Replaced
@@ -170,7 +179,7 @@ impl Key {
             // With `missing`, the history no longer has the cause.
             Some("missing") if was_replaced => KeyState::Unwritten,
             Some("deleted" | "missing") => {
-                log::warn!("the registration of {name:?} has ended, because the key was deleted");
+                log::warn!("the registered key {name:?} was deleted, and is not written again");
                 KeyState::Deleted
             }
             _ => self.state,
@@ -185,6 +194,8 @@ struct Renewer {
     /// It is replaced only once it is gone. A delayed write could otherwise move the keys to an
     /// abandoned lease.
     lease: Option<(u64, Option<ClusterId>)>,
+    /// Until when the lease certainly exists, even if all keys are deleted.
+    lease_until: Duration,
     status: watch::Sender<Status>,
 }
 
@@ -207,12 +218,15 @@ impl Renewer {
 
     /// Moves towards the wanted state, and sleeps until there is more to do. Cancel safe.
     async fn step(&mut self, is_wanted: bool) {
-        self.keys.retain(|key| key.state != KeyState::Deleted);
+        if self.lease.is_none() {
+            // A deleted key can return only on its lease.
+            self.keys.retain(|key| key.state != KeyState::Deleted);
+        }
         let has_warned = self.status.borrow().error.is_some();
         let result = if is_wanted && !self.keys.is_empty() {
             self.refresh().await
         } else if self.lease.is_some() {
-            self.remove().await
+            self.withdraw().await
         } else {
             std::future::pending().await
         };
@@ -222,8 +236,7 @@ impl Renewer {
                     log::info!("the registration is now up to date");
                 }
                 self.status.send_modify(|it| it.error = None);
-                let valid_until = self.status.borrow().valid_until;
-                clock::sleep_until(valid_until.saturating_sub(self.ttl * 2 / 3)).await;
+                clock::sleep_until(self.lease_until.saturating_sub(self.ttl * 2 / 3)).await;
             }
             Err(error) if error.is("not-found") && self.lease.is_some() => {
                 self.lease = None;
@@ -244,27 +257,39 @@ impl Renewer {
         }
     }
 
+    /// Renews the lease once for each selected key, because a renewal can check only one. Returns
+    /// when the last was sent.
+    async fn check_keys(
+        &mut self,
+        is_selected: fn(&Key) -> bool,
+        time: Duration,
+    ) -> Result<Duration, Error> {
+        let mut asked = clock::now();
+        let Some((lease, origin)) = &self.lease else { return Ok(asked) };
+        let attempt = Some(self.client.share_of(time));
+        for key in self.keys.iter_mut().filter(|key| is_selected(key)) {
+            let call = Call { attempt, ..keep_alive(*lease, origin.clone()) };
+            let name = escape(&self.client.scope.full(&key.name), false);
+            let answer = self.client.answer(call.header(CHECK_KEY, name)).await?;
+            asked = answer.asked;
+            if key.state != KeyState::Unwritten {
+                key.update(answer.text(KEY_STATE));
+            }
+        }
+        Ok(asked)
+    }
+
     /// Creates or renews the lease, and writes the keys that need it.
     async fn refresh(&mut self) -> Result<(), Error> {
-        let client = &self.client;
+        let client = self.client.clone();
         let mut asked = clock::now();
-        let lease = if let Some((lease, origin)) = &self.lease {
-            let left = self.status.borrow().valid_until.saturating_sub(asked);
+        let lease = if let Some((lease, _)) = self.lease {
+            let left = self.lease_until.saturating_sub(asked);
             let _turn = client.inner.queue.periodic_turn(left).await;
             // The machine may have been suspended during that wait.
             let waited = (clock::now() - asked).min(self.ttl / 6);
-            let attempt = Some(client.share_of(self.ttl * 2 / 3 - waited));
-            // A renewal can check only one key.
-            for key in &mut self.keys {
-                let call = Call { attempt, ..keep_alive(*lease, origin.clone()) };
-                let name = escape(&client.scope.full(&key.name), false);
-                let answer = client.answer(call.header(CHECK_KEY, name)).await?;
-                asked = answer.asked;
-                if key.state != KeyState::Unwritten {
-                    key.update(answer.text(KEY_STATE));
-                }
-            }
-            *lease
+            asked = self.check_keys(|_| true, self.ttl * 2 / 3 - waited).await?;
+            lease
         } else {
             let attempt = Some(client.share_of(self.ttl * 2 / 3));
             let (lease, origin) =
@@ -282,9 +307,16 @@ impl Renewer {
             }
         }
         let has_keys = self.keys.iter().any(|key| key.state != KeyState::Deleted);
-        let valid_until = if has_keys { asked + trusted(self.ttl) } else { Duration::ZERO };
+        self.lease_until = asked + trusted(self.ttl);
+        let valid_until = if has_keys { self.lease_until } else { Duration::ZERO };
         self.status.send_replace(Status { valid_until, was_written: true, error: None });
         Ok(())
+    }
+
+    /// Removes the keys for now. One that was restored since the last renewal must return with the others.
+    async fn withdraw(&mut self) -> Result<(), Error> {
+        self.check_keys(|key| key.state == KeyState::Deleted, self.ttl * 2 / 3).await?;
+        self.remove().await
     }
 
     async fn remove(&mut self) -> Result<(), Error> {
@@ -298,6 +330,7 @@ impl Renewer {
     }
 
     fn mark_unwritten(&mut self) {
+        self.lease_until = Duration::ZERO;
         self.status.send_modify(|it| it.valid_until = Duration::ZERO);
         for key in self.keys.iter_mut().filter(|key| key.state != KeyState::Deleted) {
             key.state = KeyState::Unwritten;

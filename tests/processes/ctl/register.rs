@@ -101,15 +101,18 @@ fn the_warning_in_an_outage_mentions_the_lost_quorum() {
 }
 
 #[test]
-fn keys_leave_with_a_killed_command_although_its_child_lives() {
+fn keys_leave_with_a_killed_command_before_its_child_exits() {
     let (_cluster, ctl, dir) = setup();
     let dir = dir.path();
-    let script = format!("({SERVICE}) & until [ -e stop ]; do sleep 0.05; done; kill $$");
-    let child = register(&ctl, dir, &["--", "sh", "-c", &script]);
+    let worker = SERVICE.replace("exit 9", "echo >terminated");
+    let script = format!("({worker}) & until [ -e stop ]; do sleep 0.05; done; kill $$");
+    let child = register(&ctl, dir, &["--ttl=1h", "--", "sh", "-c", &script]);
     take(dir, "began");
     wait_for_keys(&ctl, 2);
     fs::write(dir.join("stop"), "").expect("a file");
     wait_for_keys(&ctl, 0);
+    take(dir, "terminated");
+    take(dir, "pid");
     assert_eq!(ended(child, dir).0, Some(143));
 }
 
@@ -138,6 +141,46 @@ fn only_keys_that_ended_with_a_lease_are_written_again() {
         let args = [&["register", "a", "1"], wrong, &["--", "echo", "ran"]].concat();
         assert_eq!(ctl.fails(&args).0, USAGE, "{wrong:?}");
     }
+}
+
+#[test]
+fn a_restored_key_is_registered_again() {
+    let (_cluster, ctl, dir) = setup();
+    let dir = dir.path();
+    let healthy = dir.join("healthy");
+    fs::write(&healthy, "").expect("a file");
+    let child = register(&ctl, dir, &["--ttl=15s", "--check=test -e healthy", "--interval=1s"]);
+    wait_for_keys(&ctl, 2);
+    let deletion = ctl.json(&["del", "--prefix", "web/"])["revision"].to_string();
+    wait_for_message(dir, "\"web/b\" was deleted");
+    ctl.says(&["undo", &deletion]);
+    wait_for_keys(&ctl, 2);
+    // The checks usually fail before the next renewal.
+    take(dir, "healthy");
+    wait_for_keys(&ctl, 0);
+    fs::write(&healthy, "").expect("a file");
+    wait_for_keys(&ctl, 2);
+    signal(&child, Signal::TERM);
+    assert_eq!(ended(child, dir).0, Some(0));
+}
+
+#[test]
+fn sigquit_drains_and_a_survivor_is_registered_again() {
+    let (_cluster, ctl, dir) = setup();
+    let dir = dir.path();
+    let script = format!("ulimit -c 0; trap 'echo >dumped' QUIT; {SERVICE}");
+    let args = ["--drain=1h", "--check=true", "--interval=500ms", "--", "sh", "-c", &script];
+    let child = register(&ctl, dir, &args);
+    take(dir, "began");
+    wait_for_keys(&ctl, 2);
+    signal(&child, Signal::QUIT);
+    wait_for_keys(&ctl, 0);
+    assert!(!dir.join("dumped").exists());
+    signal(&child, Signal::QUIT);
+    take(dir, "dumped");
+    wait_for_keys(&ctl, 2);
+    take(dir, "pid");
+    assert_eq!(ended(child, dir).0, Some(7));
 }
 
 #[test]

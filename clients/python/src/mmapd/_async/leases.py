@@ -236,6 +236,7 @@ class Registration(_Renewed):
     """A key that exists while this process lives.
 
     The key is written again if the end of a lease takes it, but not if somebody deletes or overwrites it.
+    A deleted key that is restored on the same lease, as by `mmapctl undo`, is registered again.
     """
 
     def __init__(self, scope: Scope, key: Key, value: Value, ttl: float) -> None:
@@ -256,9 +257,13 @@ class Registration(_Renewed):
         await self._register()
         self._task = Task(self._keep, "mmapd registration")
 
+    def _has_ended(self) -> bool:
+        # A deleted key can return only on its lease.
+        return self._closed or (self._is_deleted and not self._id)
+
     def _resume(self) -> None:
         with mutex():
-            is_wanted = not (self._closed or self._is_deleted or self._home.is_inherited)
+            is_wanted = not (self._has_ended() or self._home.is_inherited)
             if is_wanted and self._task and self._task.is_left_behind:
                 self._task.cancel()
                 self._task = Task(self._keep, "mmapd registration")
@@ -279,15 +284,18 @@ class Registration(_Renewed):
 
     def _note_key_state(self) -> None:
         state = self._key_state
+        if self._is_deleted and state != "attached":
+            return
         if state == "missing":
             # The history no longer has the cause.
             state = "expired" if self._is_replaced else "deleted"
         if state == "replaced" and not self._is_replaced:
             log.warning("another client has overwritten the registered key %r", self._key)
-        if state in ("attached", "replaced"):
+        if state == "deleted":
+            log.warning("the registered key %r was deleted, and is not written again", self._key)
+        if state in ("attached", "replaced", "expired", "deleted"):
+            self._is_written = state in ("attached", "replaced")
             self._is_replaced = state == "replaced"
-        elif state in ("expired", "deleted"):
-            self._is_written = False
             self._is_deleted = state == "deleted"
 
     async def _renew_when_due(self) -> None:
@@ -300,9 +308,9 @@ class Registration(_Renewed):
             self._valid_until = await self._renew(left, None)
 
     async def _keep(self) -> None:
-        while not self._closed and not self._is_deleted:
+        while not self._has_ended():
             try:
-                if self._is_written:
+                if self._is_written or self._is_deleted:
                     await self._renew_when_due()
                     self._note_key_state()
                 else:
@@ -315,6 +323,3 @@ class Registration(_Renewed):
                     is_bug = not isinstance(error, Error)
                     log.warning("the registration of %r is not being renewed: %s", self._key, error, exc_info=is_bug)
                 await sleep(self._ttl / 3)
-        if not self._closed:
-            log.warning("the registration of %r has ended, because the key was deleted", self._key)
-            await uninterrupted(self._revoke)
