@@ -23,7 +23,7 @@ use client::{Client, Entry};
 const HELP: &str = "\
 The editor is $EDITOR, $VISUAL or vi, and must not exit before the file is closed (code --wait). A
 missing key is created. The key keeps its content type, TTL and lease, and gains no final newline.
-If its type is JSON, the new value must be valid JSON.
+If its type is JSON, an edit that makes valid JSON invalid is refused.
 
 If the key changes meanwhile, nothing is written, and the exit code is 4. After any failure, the
 message names the file that holds your edit.";
@@ -68,6 +68,7 @@ impl Edit {
         exit.map_err(kept)?;
         if let Some(Entry { content_type, .. }) = &opened
             && Kind::of(content_type) == Kind::Json
+            && Value::read(original, content_type).is_ok()
             && let Err(why) = Value::read(value, content_type)
         {
             return Err(kept(Failure::other(format!("the key was not written: {why}"))));

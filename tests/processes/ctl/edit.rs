@@ -104,4 +104,8 @@ fn invalid_json_is_kept_but_not_written() {
     assert_eq!((code, kept.as_deref()), (FAILURE, Some("[1,]\n")));
     has(&said, "not valid JSON");
     assert_eq!(ctl.says(&["get", "hosts"]), "[1]");
+
+    ctl.says(&["put", "hosts", "[1] // ours", "--content-type=application/json"]);
+    assert_eq!(edit(&ctl, "hosts", "sed -i s/1/2/ \"$1\"").code, Some(0));
+    assert_eq!(ctl.says(&["get", "hosts"]), "[2] // ours");
 }
