@@ -11,12 +11,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::Args;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoints::{parse_time, parse_time_or_zero};
-use super::job::{Job, Limits, NOT_STARTED, uses_group};
+use super::job::{Event, Job, Limits, NOT_STARTED, Shutdown};
 use super::signals::Signals;
-use super::{Common, Failure, show};
-use client::{Client, Deadlines, HoldOptions, LockGuard, LockOptions, clock};
+use super::{Common, Failure, TIMEOUT, show};
+use client::{Client, Deadlines, Error, HoldOptions, LockGuard, LockOptions, clock};
 use period::Period;
 use runs::{Claim, Runs};
 
@@ -24,6 +25,8 @@ use runs::{Claim, Runs};
 const LOST: &str = "the lock was lost before the command ended";
 /// How long the search for etcd clients may delay the command.
 const ETCD_SEARCH: Duration = Duration::from_secs(2);
+/// The pause before `lock run` queues again with a new lease.
+const REQUEUE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Run a command while holding a lock.
 #[derive(Args, Debug)]
@@ -36,13 +39,14 @@ pub struct Run {
     /// Stop the command if the lock cannot be renewed for this long.
     #[arg(long, value_parser = parse_time, default_value = "10s")]
     ttl: Duration,
-    /// How long to wait for the lock, such as 0, 10m or `forever`; exit with code 4 after that.
+    /// How long to wait for the lock, even through an outage, such as 0, 10m or `forever`; exit with
+    /// code 4 after that, or with 5 in an outage.
     #[arg(long, value_parser = parse_wait, default_value = "30s")]
     wait: Duration,
     /// A human-readable description of the holder.
     #[arg(long)]
     owner: Option<String>,
-    /// Skip the command if any machine has started it in this period, such as 15m or 1d.
+    /// Skip the command if any machine has started it in this period, such as 15m, 1d, 1w or 1mo.
     #[arg(long, value_name = "PERIOD", value_parser = Period::current)]
     once_per: Option<Period>,
     /// Let waiting machines retry a failed run, up to this many starts per period [default: 1].
@@ -70,6 +74,15 @@ struct Turn {
     claim: Option<Claim>,
 }
 
+/// The result of one wait for the lock.
+enum Waited {
+    Turn(Box<Turn>),
+    /// Another machine has run the command in this period.
+    Skipped,
+    /// The lease ended before the command could start. Another wait may succeed.
+    Interrupted(Failure),
+}
+
 impl Run {
     /// Runs the command and releases the lock. Returns the exit code of the command.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
@@ -81,41 +94,52 @@ impl Run {
         // The default timeout is short enough to notice a dead connection before the lease expires.
         let nodes = common.endpoints.iter().cloned();
         let client = common.client_of(nodes)?.response_timeout(Duration::ZERO).build()?;
-        let ran = self.run_with(&client, &mut signals).await;
+        let ran = self.run_with(common, &client, &mut signals).await;
         if let Ok(Some((code, guard))) = ran {
             return release(guard, code).await;
         }
         // If the client cannot release a dropped guard or leave the queue, the lease expires.
-        let _ = tokio::time::timeout(self.ttl, client.released()).await;
+        let _ = timeout(self.ttl, client.released()).await;
         ran.map(drop)
     }
 
     /// Returns the command's exit code and the lock, or `None` if the command was skipped.
     async fn run_with(
         &self,
+        common: &Common,
         client: &Client,
         signals: &mut Signals,
     ) -> Result<Option<(u8, LockGuard)>, Failure> {
         let attempts = self.attempts.unwrap_or(1);
+        // How long an outage may last.
+        let patience = common.timeout.unwrap_or(self.wait.max(TIMEOUT));
         let runs = self
             .once_per
             .as_ref()
-            .map(|period| Runs::new(client, self.name.as_bytes(), period, attempts));
+            .map(|period| Runs::new(client, patience, self.name.as_bytes(), period, attempts));
         let turn = tokio::select! {
-            turn = self.acquire(client, runs.as_ref()) => turn?,
+            turn = self.acquire(client, patience, runs.as_ref()) => turn?,
             () = signals.stop() => return Err(Failure::other("interrupted while waiting for the lock")),
         };
-        let Some(Turn { guard, deadlines, claim }) = turn else {
+        let Some(Turn { guard, mut deadlines, claim }) = turn else {
             runs.inspect(Runs::report_skip);
             return Ok(None);
         };
-        let ended = self.supervise(&guard, deadlines, signals).await;
+        let ended = self.supervise(&guard, &mut deadlines, signals).await;
         if let Some((runs, claim)) = runs.zip(claim) {
             let code = ended.as_ref().map_or_else(Failure::code, |code| *code);
+            let lock_left = deadlines.expiry.saturating_sub(clock::now());
+            let patience = common.timeout.unwrap_or(lock_left.max(TIMEOUT));
+            let interrupted = async {
+                // Even after a signal, the record gets as long as any other request.
+                sleep(common.timeout()).await;
+                signals.stop().await;
+            };
             tokio::select! {
                 biased;
                 () = guard.lost(), if ended.is_err() => {}
-                () = runs.finish(&guard, claim, code) => {}
+                () = runs.finish(&guard, claim, code, patience) => {}
+                () = interrupted => show::aside("warning: interrupted before the result was recorded"),
             }
         }
         Ok(Some((ended?, guard)))
@@ -125,30 +149,65 @@ impl Run {
     async fn acquire(
         &self,
         client: &Client,
+        patience: Duration,
         runs: Option<&Runs<'_>>,
     ) -> Result<Option<Turn>, Failure> {
-        let wait = Some(self.wait).filter(|it| !it.is_zero());
+        let start = Instant::now();
+        loop {
+            let wait = self.wait.saturating_sub(start.elapsed());
+            match self.wait_once(&client.with_deadline(patience), wait, runs).await {
+                Ok(Waited::Turn(turn)) => return Ok(Some(*turn)),
+                Ok(Waited::Skipped) => return Ok(None),
+                Ok(Waited::Interrupted(why)) if start.elapsed() >= self.wait.max(patience) => {
+                    return Err(why);
+                }
+                Ok(Waited::Interrupted(_)) => {}
+                // The command has certainly not run, so the outcome is never unknown.
+                Err(error) if runs.is_some() || error.is_retryable() => {
+                    return Err(Failure::of_read(error));
+                }
+                Err(error) => return Err(error.into()),
+            }
+            // The old lease may still hold the lock.
+            tokio::join!(client.released(), sleep(REQUEUE_PAUSE));
+        }
+    }
+
+    async fn wait_once(
+        &self,
+        client: &Client,
+        wait: Duration,
+        runs: Option<&Runs<'_>>,
+    ) -> Result<Waited, Error> {
+        let wait = Some(wait).filter(|it| !it.is_zero());
         let how = LockOptions { ttl: Some(self.ttl), wait, owner: self.owner.clone(), lease: None };
         let mut options = HoldOptions::default();
         options.grace = self.grace;
         options.etcd = self.etcd.then(|| self.owner().into());
         let lock = client.hold_with(self.name.as_bytes(), &how, &options);
         let guard = match runs {
-            // The command has certainly not run, so the outcome is never unknown.
-            Some(runs) => runs.wait_for_turn(lock).await.map_err(Failure::of_read)?,
-            None => Some(lock.await?),
+            Some(runs) => runs.wait_for_turn(lock).await,
+            None => lock.await.map(Some),
         };
-        let Some(guard) = guard else { return Ok(None) };
+        let guard = match guard {
+            Ok(Some(guard)) => guard,
+            Ok(None) => return Ok(Waited::Skipped),
+            // A restored cluster may not know the lease.
+            Err(error) if error.is("not-found") => {
+                return Ok(Waited::Interrupted(Failure::unavailable(error.to_string())));
+            }
+            Err(error) => return Err(error),
+        };
         if !self.etcd {
             self.warn_about_etcd(client).await;
         }
         let claim = match runs {
             Some(runs) => match runs.claim(&guard, self.owner()).await {
-                Ok(None) => return Ok(None),
+                Ok(None) => return Ok(Waited::Skipped),
                 Err(error) if error.is("precondition-failed") => {
-                    return Err(Failure::unavailable(NOT_STARTED));
+                    return Ok(Waited::Interrupted(Failure::unavailable(NOT_STARTED)));
                 }
-                claim => claim.map_err(Failure::of_read)?,
+                claim => claim?,
             },
             None => None,
         };
@@ -157,11 +216,11 @@ impl Run {
         while deadlines.shutdown <= clock::now() + self.ttl / 10 {
             tokio::select! {
                 biased;
-                () = guard.lost() => return Err(with_cause(NOT_STARTED, &guard)),
+                () = guard.lost() => return Ok(Waited::Interrupted(with_cause(NOT_STARTED, &guard))),
                 renewed = guard.renewed(deadlines) => deadlines = renewed,
             }
         }
-        Ok(Some(Turn { guard, deadlines, claim }))
+        Ok(Waited::Turn(Box::new(Turn { guard, deadlines, claim })))
     }
 
     fn owner(&self) -> String {
@@ -186,11 +245,11 @@ impl Run {
         }
     }
 
-    /// Runs the command until it exits, and returns its exit code.
+    /// Runs the job until it ends, and returns the command's exit code. Updates `deadlines`.
     async fn supervise(
         &self,
         guard: &LockGuard,
-        mut deadlines: Deadlines,
+        deadlines: &mut Deadlines,
         signals: &mut Signals,
     ) -> Result<u8, Failure> {
         let mut fence = self.name.clone();
@@ -198,15 +257,19 @@ impl Run {
         let mut variables = vec![("MMAPD_FENCE", fence)];
         variables.extend(self.once_per.as_ref().map(|it| ("MMAPD_PERIOD", (&it.name).into())));
         let limits = |it: Deadlines| Limits { terminate: it.shutdown, kill: it.expiry };
-        let mut job = Job::start(&self.command, &variables, limits(deadlines), self.grace).await?;
+        let shutdown = Shutdown::new(limits(*deadlines), self.grace, self.ttl);
+        let mut job = Job::start(&self.command, &variables, shutdown).await?;
         let mut is_lost = false;
         let ended = loop {
             tokio::select! {
-                ended = job.ended() => break ended?,
-                signal = signals.next() => job.forward(signal).await,
-                renewed = guard.renewed(deadlines), if !is_lost => {
-                    deadlines = renewed;
-                    job.limit(limits(deadlines)).await;
+                event = job.next(signals) => match event {
+                    Event::Signal(signal) => job.forward(signal),
+                    Event::Exited => {}
+                    Event::Ended(ended) => break ended?,
+                },
+                renewed = guard.renewed(*deadlines), if !is_lost => {
+                    *deadlines = renewed;
+                    job.limit(limits(renewed));
                 }
                 () = guard.lost(), if !is_lost => {
                     is_lost = true;
@@ -214,7 +277,7 @@ impl Run {
                     let is_gone = guard.is_evicted() || guard.renewal_error().is_some_and(|it| it.is("not-found"));
                     let grace = if is_gone { Duration::ZERO } else { self.grace };
                     let kill = deadlines.expiry.min(clock::now() + grace);
-                    job.limit(Limits { terminate: Duration::ZERO, kill }).await;
+                    job.limit(Limits { terminate: Duration::ZERO, kill });
                 }
             }
         };
@@ -222,12 +285,7 @@ impl Run {
             return Ok(ended.code);
         }
         let lost = if guard.is_evicted() { "is" } else { "may be" };
-        let rest = if uses_group() {
-            ", along with its child processes"
-        } else {
-            "; its child processes may still be running"
-        };
-        Err(with_cause(&format!("the lock {lost} lost, and the command was stopped{rest}"), guard))
+        Err(with_cause(&format!("the lock {lost} lost, and {}", ended.outcome), guard))
     }
 }
 

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::endpoints::{check_same_cluster, parse_time, parse_time_or_zero};
-use super::job::{Job, Limits, RunningCommand, uses_group};
+use super::job::{self, Job, Limits, RunningCommand, Shutdown, uses_group};
 use super::signals::Signals;
 use super::{Common, Failure, TIMEOUT, show};
 use client::{Error, Registration};
@@ -42,14 +42,9 @@ pub struct Register {
     /// How long the keys remain if mmapctl is killed.
     #[arg(long, value_parser = parse_time, default_value = "10s")]
     ttl: Duration,
-    /// On SIGTERM or SIGINT, the time between removing the keys and signalling the command.
+    /// On SIGTERM, SIGINT or SIGQUIT, the time between removing the keys and signalling the command.
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_zero, default_value = "3s")]
     drain: Duration,
-}
-
-enum Event {
-    Exited(Result<(), Failure>),
-    Stop(Signal),
 }
 
 impl Register {
@@ -63,34 +58,49 @@ impl Register {
             common.client_of(nodes)?.deadline(deadline).connect_deadline(Duration::from_secs(1));
         let registration =
             builder.response_timeout(Duration::ZERO).build()?.registration(entries, self.ttl);
+        let first = async {
+            check_same_cluster(common).await?;
+            self.maintain(&registration, Health::default()).await
+        };
         if self.command.is_empty() {
             let result = tokio::select! {
-                Err(failure) = self.maintain(common, &registration) => Err(failure),
+                Err(failure) = first => Err(failure),
                 () = signals.stop() => Ok(()),
             };
             remove(common, registration).await;
             return result;
         }
-        let mut job = Job::start(&self.command, &[], Limits::NONE, Duration::ZERO).await?;
-        let event = tokio::select! {
-            Err(failure) = self.maintain(common, &registration) => Err(failure),
-            event = next_event(&mut job, &mut signals) => Ok(event),
-        };
-        let shutdown = async {
+        let shutdown = Shutdown::new(Limits::NONE, Duration::ZERO, self.ttl);
+        let job = Job::start(&self.command, &[], shutdown).await?;
+        let mut service = Service { job, signals };
+        let mut event = service.next_beside(first).await;
+        // SIGQUIT stops nginx, but a JVM survives it.
+        while let Ok(Event::Stop(Signal::QUIT)) = event {
+            registration.withdraw();
+            event = Ok(service.drain(self.drain, Signal::QUIT).await);
+            if let Ok(Event::Drained(Signal::QUIT)) = event {
+                service.job.forward(Signal::QUIT);
+                let again = async {
+                    sleep(if self.check.is_some() { self.interval } else { self.drain }).await;
+                    self.maintain(&registration, Health::WITHDRAWN).await
+                };
+                event = service.next_beside(again).await;
+            }
+        }
+        let stopped = async {
             match event {
-                Ok(Event::Exited(result)) => result,
                 Ok(Event::Stop(signal)) => {
-                    // A second signal ends the drain early.
-                    let event = timeout(self.drain, next_event(&mut job, &mut signals)).await;
-                    finish(&mut job, &mut signals, event.unwrap_or(Event::Stop(signal))).await
+                    let event = service.drain(self.drain, signal).await;
+                    service.finish(event).await
                 }
+                Ok(event) => service.finish(event).await,
                 Err(failure) => {
-                    drop(finish(&mut job, &mut signals, Event::Stop(Signal::TERM)).await);
+                    drop(service.finish(Event::Drained(Signal::TERM)).await);
                     Err(failure)
                 }
             }
         };
-        tokio::join!(remove(common, registration), shutdown).1
+        tokio::join!(remove(common, registration), stopped).1
     }
 
     /// Checks the arguments before the command starts, and returns the keys with their values.
@@ -117,10 +127,9 @@ impl Register {
     /// Returns only if the first registration fails for a reason that waiting cannot fix.
     async fn maintain(
         &self,
-        common: &Common,
         registration: &Registration,
+        health: Health,
     ) -> Result<Infallible, Failure> {
-        check_same_cluster(common).await?;
         let is_fatal = |error: &Error| {
             let is_rejected = matches!(
                 error.problem().map(|it| it.status),
@@ -130,16 +139,15 @@ impl Register {
         };
         tokio::select! {
             Err(error) = registration.written(is_fatal) => Err(error.into()),
-            never = self.follow_health(registration) => Ok(never),
+            never = self.follow_health(registration, health) => Ok(never),
         }
     }
 
-    async fn follow_health(&self, registration: &Registration) -> Infallible {
+    async fn follow_health(&self, registration: &Registration, mut health: Health) -> Infallible {
         let Some(check) = &self.check else {
             registration.publish();
             return pending().await;
         };
-        let mut health = Health::default();
         loop {
             let next = Instant::now() + self.interval;
             let result = run_check(check, next).await;
@@ -170,32 +178,75 @@ async fn run_check(check: &OsString, deadline: Instant) -> Result<(), Failure> {
     }
 }
 
-/// Waits for the command's exit, SIGTERM or SIGINT, and forwards other signals.
-async fn next_event(job: &mut Job, signals: &mut Signals) -> Event {
-    loop {
-        tokio::select! {
-            ended = job.ended() => return Event::Exited(ended.and_then(|it| match it.code {
-                0 => Ok(()),
-                code => Err(Failure::of_program(code, "")),
-            })),
-            signal = signals.next() => match signal {
-                Signal::TERM | Signal::INT => return Event::Stop(signal),
-                _ => job.forward(signal).await,
-            },
-        }
-    }
+enum Event {
+    /// A signal that the command gets after the drain.
+    Stop(Signal),
+    /// A signal that the command gets now.
+    Drained(Signal),
+    /// The command has exited, but its workers may still run.
+    Exited,
+    Ended(Result<(), Failure>),
 }
 
-/// Forwards all signals until the command exits.
-async fn finish(job: &mut Job, signals: &mut Signals, mut event: Event) -> Result<(), Failure> {
-    loop {
-        match event {
-            Event::Exited(result) => return result,
-            // On a terminal, SIGINT is not forwarded, although it may not have come from Ctrl-C.
-            Event::Stop(Signal::INT) if !uses_group() => job.forward(Signal::TERM).await,
-            Event::Stop(signal) => job.forward(signal).await,
+/// The running command.
+struct Service {
+    job: Job,
+    signals: Signals,
+}
+
+impl Service {
+    /// Forwards the signals that need no drain. Cancel safe.
+    async fn next(&mut self) -> Event {
+        loop {
+            match self.job.next(&mut self.signals).await {
+                job::Event::Signal(signal @ (Signal::TERM | Signal::INT | Signal::QUIT)) => {
+                    return Event::Stop(signal);
+                }
+                job::Event::Signal(signal) => self.job.forward(signal),
+                job::Event::Exited => return Event::Exited,
+                job::Event::Ended(ended) => {
+                    return Event::Ended(ended.and_then(|it| match it.code {
+                        0 => Ok(()),
+                        code => Err(Failure::of_program(code, "")),
+                    }));
+                }
+            }
         }
-        event = next_event(job, signals).await;
+    }
+
+    async fn next_beside(
+        &mut self,
+        maintain: impl Future<Output = Result<Infallible, Failure>>,
+    ) -> Result<Event, Failure> {
+        tokio::select! {
+            Err(failure) = maintain => Err(failure),
+            event = self.next() => Ok(event),
+        }
+    }
+
+    /// Delays `signal`. A second signal ends the drain early, and replaces it.
+    async fn drain(&mut self, time: Duration, signal: Signal) -> Event {
+        match timeout(time, self.next()).await {
+            Err(_) => Event::Drained(signal),
+            Ok(Event::Stop(second)) => Event::Drained(second),
+            Ok(event) => event,
+        }
+    }
+
+    /// Forwards all signals until the job ends.
+    async fn finish(&mut self, mut event: Event) -> Result<(), Failure> {
+        loop {
+            match event {
+                Event::Ended(result) => return result,
+                Event::Exited => {}
+                Event::Stop(signal) | Event::Drained(signal) => {
+                    // On a terminal, SIGINT is not forwarded, although it may not have come from Ctrl-C.
+                    let is_dropped = signal == Signal::INT && !uses_group();
+                    self.job.forward(if is_dropped { Signal::TERM } else { signal });
+                }
+            }
+            event = self.next().await;
+        }
     }
 }
 
@@ -220,6 +271,8 @@ struct Health {
 }
 
 impl Health {
+    const WITHDRAWN: Self = Self { is_healthy: Some(false), was_healthy: true, streak: 0 };
+
     /// Returns whether this result changes the verdict.
     fn record(&mut self, passed: bool) -> bool {
         self.streak = if self.is_healthy == Some(passed) { 0 } else { self.streak + 1 };

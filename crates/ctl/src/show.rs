@@ -47,6 +47,11 @@ pub fn aside(text: &str) {
     let _ = writeln!(io::stderr(), "{}: {text}", program());
 }
 
+/// Like [`aside`], for a caller that must not wait for a full pipe.
+pub(crate) fn aside_in_background(text: String) {
+    let _ = std::thread::Builder::new().spawn(move || aside(&text));
+}
+
 /// Prints one warning that names these keys, if there are any.
 pub(crate) fn warn_about(keys: impl IntoIterator<Item = impl AsRef<[u8]>>, why: &str) {
     let keys = formats::name_keys(keys);

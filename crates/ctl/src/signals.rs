@@ -73,8 +73,13 @@ fn is_ignored(signal: Signal) -> bool {
         let shell = Command::new("/bin/sh").args(["-c", &format!("kill -{number} $$")]).status();
         return shell.is_ok_and(|status| status.success());
     };
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
-    u128::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & (1 << (number - 1)) != 0)
+    is_in_mask(&status, "SigIgn:", signal)
+}
+
+/// Whether a field of `/proc/PID/status` contains a signal.
+pub(crate) fn is_in_mask(status: &str, field: &str, signal: Signal) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
+    u128::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 /// Runs `work` on a thread of its own, so that the caller can react to signals meanwhile. If the

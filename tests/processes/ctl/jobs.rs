@@ -121,6 +121,29 @@ fn other_machines_wait_only_for_an_earlier_period() {
 }
 
 #[test]
+fn the_wait_outlasts_an_outage_and_the_loss_of_the_lease() {
+    let (mut cluster, ctl, dir) = setup();
+    let dir = dir.path();
+    ctl.says(&["lock", "acquire", "jobs", "--ttl=1h"]);
+    let said = fs::File::create(dir.join("said")).expect("a file");
+    let mut command = ctl.command(&["lock", "run", "jobs", "--once-per=1w", "--ttl=1h"]);
+    command.args(["--wait=forever", "--", "sh", "-c", "exit 7"]).stderr(said);
+    let child = command.spawn().expect("it runs");
+    wait("it is queued", || (ctl.json(&["lock", "show", "jobs"])["queue"] == 1).then_some(()));
+    cluster.nodes[0].kill();
+    wait("the warning", || fs::read_to_string(dir.join("said")).ok()?.find("still waiting"));
+    // The node starts a new cluster, which knows neither the lease nor the lock.
+    for entry in fs::read_dir(&cluster.nodes[0].dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if !path.ends_with("node.toml") {
+            fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).expect("it is removed");
+        }
+    }
+    cluster.nodes[0].start();
+    assert_eq!(ended(child, dir).0, Some(7));
+}
+
+#[test]
 fn after_sigterm_the_lock_is_held_until_the_group_is_empty() {
     let (_cluster, ctl, dir) = setup();
     let dir = dir.path();

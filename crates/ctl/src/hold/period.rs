@@ -3,6 +3,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use chrono::{DateTime, Local};
+
 use crate::endpoints::parse_time;
 use api::moment;
 
@@ -11,7 +13,7 @@ const DAY: Duration = Duration::from_hours(24);
 #[derive(Clone, Debug)]
 pub(super) struct Period {
     length: Duration,
-    /// The local date, or for shorter periods their start in UTC.
+    /// The local date, ISO week or month, or for shorter periods their start in UTC.
     pub(super) name: String,
 }
 
@@ -28,18 +30,24 @@ impl Period {
     }
 
     fn at(length: &str, ms: u64) -> Result<Self, String> {
+        let local = |length, format| {
+            let time = DateTime::from_timestamp_millis(ms.cast_signed()).unwrap_or_default();
+            Self { length, name: time.with_timezone(&Local).format(format).to_string() }
+        };
         let divides_day =
             |it: &Duration| it.subsec_nanos() == 0 && DAY.as_secs().is_multiple_of(it.as_secs());
-        let length = parse_time(length).ok().filter(divides_day).ok_or(
-            "the period must divide a day into whole seconds, such as 15m, 6h or 1d; weekly and \
-             monthly jobs use 1d",
-        )?;
-        let name = if length == DAY {
-            moment::local(ms).chars().take_while(|it| *it != ' ').collect()
-        } else {
-            moment::utc(ms - ms % (length.as_secs() * 1000)).replace(".000", "")
-        };
-        Ok(Self { length, name })
+        match (length.trim(), parse_time(length).ok().filter(divides_day)) {
+            ("1mo", _) => Ok(local(31 * DAY, "%Y-%m")),
+            ("1w", _) => Ok(local(7 * DAY, "%G-W%V")),
+            (_, Some(DAY)) => Ok(local(DAY, "%F")),
+            (_, Some(length)) => {
+                let name = moment::utc(ms - ms % (length.as_secs() * 1000)).replace(".000", "");
+                Ok(Self { length, name })
+            }
+            (_, None) => Err("the period must be 1w or 1mo, or divide a day into whole seconds, \
+                              such as 15m, 6h or 1d"
+                .into()),
+        }
     }
 
     /// How long the period's record is kept.
@@ -60,7 +68,7 @@ mod tests {
     fn short_periods_count_from_midnight_utc() {
         assert_eq!(name("15m", "2027-01-31T03:29:59.999Z"), "2027-01-31T03:15:00Z");
         assert_eq!(name("15m", "2027-01-31T03:30:00Z"), "2027-01-31T03:30:00Z");
-        for length in ["0", "500ms", "1.5s", "7m", "2d", "1w", "daily"] {
+        for length in ["0", "500ms", "1.5s", "7m", "2d", "7d", "2w", "3mo", "daily"] {
             assert!(Period::at(length, 0).is_err(), "{length}");
         }
     }
@@ -87,6 +95,11 @@ mod tests {
         ] {
             assert_eq!(name("1d", time), time[..10]);
         }
+        // Weeks begin on Monday, and belong to the year of their Thursday.
+        assert_eq!(name("1w", "2027-01-03T23:59:59+01:00"), "2026-W53");
+        assert_eq!(name("1w", "2027-01-04T00:00:00+01:00"), "2027-W01");
+        assert_eq!(name("1mo", "2027-10-31T23:59:59+01:00"), "2027-10");
+        assert_eq!(name("1mo", "2027-11-01T00:00:00+01:00"), "2027-11");
         assert_eq!(name("1h", "2027-10-31T02:30:00+02:00"), "2027-10-31T00:00:00Z");
         assert_eq!(name("1h", "2027-10-31T02:30:00+01:00"), "2027-10-31T01:00:00Z");
     }

@@ -1,5 +1,6 @@
 //! The record `NAME.runs/PERIOD`, which keeps a scheduled job from starting twice.
 
+use std::cell::RefCell;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// How long a machine that has just won the lock may need to write the record.
 const CLAIM_TIME: Duration = Duration::from_secs(2);
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
 struct Record {
     owner: String,
     attempt: u32,
@@ -33,26 +34,50 @@ pub(super) struct Claim {
 /// The runs of one period.
 pub(super) struct Runs<'a> {
     client: &'a Client,
+    /// How long a request waits for the end of an outage.
+    patience: Duration,
     key: Vec<u8>,
     retention: Duration,
     attempts: u32,
+    /// The records that this process may have written without starting the command.
+    claimed: RefCell<Vec<Record>>,
 }
 
 impl<'a> Runs<'a> {
-    pub(super) fn new(client: &'a Client, lock: &[u8], period: &Period, attempts: u32) -> Self {
+    pub(super) fn new(
+        client: &'a Client,
+        patience: Duration,
+        lock: &[u8],
+        period: &Period,
+        attempts: u32,
+    ) -> Self {
         let key = [lock, b".runs/", period.name.as_bytes()].concat();
-        Self { client, key, retention: period.retention(), attempts }
+        Self {
+            client,
+            patience,
+            key,
+            retention: period.retention(),
+            attempts,
+            claimed: RefCell::default(),
+        }
+    }
+
+    async fn read(&self) -> Result<Option<Entry>, Error> {
+        self.client.with_deadline(self.patience).get(&self.key).await
     }
 
     /// `None` if no further run may start. That includes a value that somebody wrote by hand.
     fn next_attempt(&self, entry: Option<&Entry>) -> Option<u32> {
         let Some(entry) = entry else { return Some(1) };
         let last: Record = serde_json::from_slice(&entry.value).ok()?;
+        if self.claimed.borrow().contains(&last) {
+            return Some(last.attempt);
+        }
         (last.exit_code != Some(0) && last.attempt < self.attempts).then(|| last.attempt + 1)
     }
 
-    async fn is_settled(&self) -> Result<bool, Error> {
-        Ok(self.next_attempt(self.client.get(&self.key).await?.as_ref()).is_none())
+    fn is_settled(&self, entry: Option<Entry>) -> bool {
+        self.next_attempt(entry.as_ref()).is_none()
     }
 
     /// Waits for `lock`, or returns `None` as soon as the period needs no run from this machine.
@@ -60,13 +85,13 @@ impl<'a> Runs<'a> {
         &self,
         lock: impl Future<Output = Result<LockGuard, Error>>,
     ) -> Result<Option<LockGuard>, Error> {
-        if self.is_settled().await? {
+        if self.is_settled(self.read().await?) {
             return Ok(None);
         }
         let settled = async {
             sleep(POLL).await;
             // The request for the lock reports an outage.
-            while !self.is_settled().await.unwrap_or(false) {
+            while !self.client.get(&self.key).await.is_ok_and(|it| self.is_settled(it)) {
                 sleep(POLL).await;
             }
         };
@@ -78,7 +103,7 @@ impl<'a> Runs<'a> {
             },
         };
         let end = Instant::now() + CLAIM_TIME;
-        while self.client.get(&self.key).await?.is_none() {
+        while self.read().await?.is_none() {
             if Instant::now() >= end {
                 return Err(conflict);
             }
@@ -93,19 +118,26 @@ impl<'a> Runs<'a> {
         guard: &LockGuard,
         owner: String,
     ) -> Result<Option<Claim>, Error> {
-        let last = self.client.get(&self.key).await?;
+        let last = self.read().await?;
         let Some(attempt) = self.next_attempt(last.as_ref()) else { return Ok(None) };
         let started = moment::utc(wall_ms());
         let record = Record { owner, attempt, started, finished: None, exit_code: None };
-        let revision = self.put(guard, &record).await?.revision;
+        self.claimed.borrow_mut().push(record.clone());
+        let revision = self.put(guard, &record, self.patience).await?.revision;
         Ok(Some(Claim { record, revision }))
     }
 
     /// Adds the result, unless somebody has deleted the record to allow another run.
-    pub(super) async fn finish(&self, guard: &LockGuard, claim: Claim, code: u8) {
+    pub(super) async fn finish(
+        &self,
+        guard: &LockGuard,
+        claim: Claim,
+        code: u8,
+        patience: Duration,
+    ) {
         let finished = Some(moment::utc(wall_ms()));
         let record = Record { finished, exit_code: Some(code), ..claim.record };
-        if let Err(error) = self.put(guard, &record).if_revision(claim.revision).await {
+        if let Err(error) = self.put(guard, &record, patience).if_revision(claim.revision).await {
             let why = Failure::from(error).to_sentences();
             show::aside(&format!(
                 "warning: cannot record the result in {}: {why}",
@@ -114,9 +146,10 @@ impl<'a> Runs<'a> {
         }
     }
 
-    fn put(&self, guard: &LockGuard, record: &Record) -> Put {
+    fn put(&self, guard: &LockGuard, record: &Record, patience: Duration) -> Put {
         let json = serde_json::to_vec(record).expect("plain data");
-        guard.fenced().put(&self.key, json).content_type("application/json").ttl(self.retention)
+        let client = guard.fenced().with_deadline(patience);
+        client.put(&self.key, json).content_type("application/json").ttl(self.retention)
     }
 
     /// Silent without a terminal, because cron mails any output.

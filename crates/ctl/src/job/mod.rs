@@ -1,122 +1,245 @@
 //! Runs the command of `lock run` or `register` below a supervisor, which is a second process of this
-//! binary. If either process dies or is paused, the other stops the command in time.
+//! binary. If either process dies or is paused, the other stops the job in time. Both are subreapers,
+//! so no process of the job can leave their tree.
 
 mod channel;
+mod descendants;
+mod members;
 mod process;
+mod shutdown;
 mod supervisor;
+mod terminal;
 
+use std::collections::HashSet;
 use std::ffi::OsString;
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::net::UnixListener;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::exit::{Failure, program};
 use crate::platform;
-pub(crate) use channel::Limits;
-use channel::{Channel, Ended, POLL, Request, SUBCOMMAND, Start, Started};
+use crate::signals::Signals;
+use channel::{Channel, Ended, Report, Request, SUBCOMMAND, Start, Started};
+use descendants::Descendants;
+use members::Members;
 pub(crate) use process::{RunningCommand, uses_group};
 use process::{Target, pid_of};
+pub(crate) use shutdown::{Limits, Shutdown};
+use shutdown::{POLL, Remaining};
 pub use supervisor::run_if_supervisor;
+use terminal::Terminal;
 
-const SUPERVISOR_DIED: &str = "the command's supervisor died";
 pub(crate) const NOT_STARTED: &str = "the lock may be lost, so the command was not started";
+/// How often both processes look for the orphans that they have adopted.
+const LIST_INTERVAL: Duration = Duration::from_secs(1);
+/// If both processes get the same signal within this time, it was sent to all processes of a service.
+const SAME_SIGNAL: Duration = Duration::from_secs(1);
+
+pub(crate) enum Event {
+    /// A signal to this process, or from the job to its parent. The caller forwards it.
+    Signal(Signal),
+    /// The command has exited, but other processes of the job may still run.
+    Exited,
+    Ended(Result<Ended, Failure>),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Receiver {
+    Mmapctl,
+    Supervisor,
+}
 
 pub(crate) struct Job {
     supervisor: Child,
-    channel: Channel,
-    target: Target,
+    /// `None` once the supervisor has ended.
+    channel: Option<Channel>,
+    target: Option<Target>,
+    terminal: Option<Terminal>,
+    descendants: Descendants,
+    next_listing: Instant,
+    /// Our other children, such as health checks and their orphans.
+    other_children: HashSet<Pid>,
+    zombies: HashSet<Pid>,
+    daemons: Vec<Pid>,
+    /// The signals that only one of the two processes has received so far.
+    recent_signals: Vec<(Signal, Receiver, Instant)>,
+    /// The job, once it has lost its supervisor.
+    orphans: Option<Members>,
     ended: Option<Ended>,
 }
 
 impl Job {
-    /// Unless `grace` is zero, it limits the command's shutdown after a signal.
     pub(crate) async fn start(
         command: &[OsString],
         variables: &[(&str, OsString)],
-        limits: Limits,
-        grace: Duration,
+        shutdown: Shutdown,
     ) -> Result<Self, Failure> {
+        platform::adopt_orphans();
         let is_group = uses_group();
         let (supervisor, mut channel) =
-            spawn_supervisor(command, variables, is_group).await.map_err(|error| {
+            spawn_supervisor(command, variables, is_group).map_err(|error| {
                 Failure::other(format!("cannot start the command's supervisor: {error}"))
             })?;
-        channel.send(&Start { limits, grace, is_group }).await;
-        let pid = match channel.receive().await {
-            Some(Started::Running(pid)) => Pid::from_raw(pid),
+        let mut job = Self {
+            supervisor,
+            channel: None,
+            target: None,
+            terminal: None,
+            descendants: Descendants::default(),
+            next_listing: Instant::now(),
+            other_children: HashSet::new(),
+            zombies: HashSet::new(),
+            daemons: Vec::new(),
+            recent_signals: Vec::new(),
+            orphans: None,
+            ended: None,
+        };
+        job.list_children();
+        channel.send(&Start { shutdown, is_group });
+        match channel.receive().await {
+            Some(Started::Running(pid)) => {
+                job.channel = Some(channel);
+                job.target = Pid::from_raw(pid).map(|pid| Target { pid, is_group });
+                job.terminal = Pid::from_raw(pid).filter(|_| is_group).and_then(Terminal::open);
+            }
             Some(Started::TooLate) => return Err(Failure::unavailable(NOT_STARTED)),
             Some(Started::Failed(why)) => return Err(Failure::other(why)),
-            None => None,
-        };
-        let pid = pid.ok_or_else(|| Failure::other(SUPERVISOR_DIED))?;
-        Ok(Self { supervisor, channel, target: Target { pid, is_group }, ended: None })
+            // The command may have started.
+            None => return Err(job.kill_orphans().await),
+        }
+        Ok(job)
     }
 
-    pub(crate) async fn limit(&mut self, limits: Limits) {
-        self.send(&Request::Limit(limits)).await;
+    pub(crate) fn limit(&self, limits: Limits) {
+        self.send(&Request::Limit(limits));
     }
 
-    pub(crate) async fn forward(&mut self, signal: Signal) {
-        self.send(&Request::Forward(signal.as_raw())).await;
+    pub(crate) fn forward(&self, signal: Signal) {
+        self.send(&Request::Forward(signal.as_raw()));
     }
 
-    async fn send(&mut self, request: &Request) {
-        // A paused supervisor would enforce nothing.
-        if let Some(pid) = pid_of(&self.supervisor) {
-            self.channel.send(request).await;
+    fn send(&self, request: &Request) {
+        if let Some((channel, pid)) = self.channel.as_ref().zip(pid_of(&self.supervisor)) {
+            channel.send(request);
+            // A paused supervisor would enforce nothing.
             let _ = kill_process(pid, Signal::CONT);
         }
     }
 
-    /// Waits for the command, and after a stop signal also for its group. Cancel safe.
-    pub(crate) async fn ended(&mut self) -> Result<Ended, Failure> {
-        if self.ended.is_none() {
-            self.ended = self.channel.receive().await;
+    /// Cancel safe.
+    pub(crate) async fn next(&mut self, signals: &mut Signals) -> Event {
+        while let Some(channel) = &mut self.channel {
+            let event = tokio::select! {
+                signal = signals.next() => self.handle_signal(signal, Receiver::Mmapctl),
+                report = channel.receive() => self.handle_report(report),
+                () = sleep_until(self.next_listing) => {
+                    self.list_children();
+                    self.terminal.iter_mut().for_each(Terminal::resume_job);
+                    None
+                }
+            };
+            if let Some(event) = event {
+                return event;
+            }
         }
         let _ = self.supervisor.wait().await;
-        if let Some(ended) = self.ended {
-            return Ok(ended);
+        let ended = match self.ended.clone() {
+            Some(ended) => Ok(ended),
+            None => Err(self.kill_orphans().await),
+        };
+        self.terminal = None;
+        Event::Ended(ended)
+    }
+
+    fn handle_report(&mut self, report: Option<Report>) -> Option<Event> {
+        match report {
+            Some(Report::Signal(number)) => {
+                return self.handle_signal(Signal::from_named_raw(number)?, Receiver::Supervisor);
+            }
+            Some(Report::Suspended(number)) => {
+                self.terminal.as_mut()?.handle_suspension(Signal::from_named_raw(number)?);
+            }
+            Some(Report::Daemons(all)) => {
+                self.daemons = all.into_iter().filter_map(Pid::from_raw).collect()
+            }
+            Some(Report::Exited) => return Some(Event::Exited),
+            Some(Report::Ended(ended)) => (self.ended, self.channel) = (Some(ended), None),
+            None => {
+                self.channel = None;
+                return Some(Event::Exited);
+            }
         }
-        self.target.send(Signal::KILL);
-        while self.target.has_live_group() {
-            tokio::time::sleep(POLL).await;
+        None
+    }
+
+    /// A signal that both processes have received counts once.
+    fn handle_signal(&mut self, signal: Signal, receiver: Receiver) -> Option<Event> {
+        let now = Instant::now();
+        self.recent_signals.retain(|(.., time)| now < *time + SAME_SIGNAL);
+        let twin = self.recent_signals.iter().position(|it| it.0 == signal && it.1 != receiver);
+        let Some(twin) = twin else {
+            self.recent_signals.push((signal, receiver, now));
+            return Some(Event::Signal(signal));
+        };
+        self.recent_signals.remove(twin);
+        if signal == Signal::TERM {
+            self.send(&Request::AllTerminated);
         }
-        Err(Failure::other(format!("{SUPERVISOR_DIED}, so the command was killed")))
+        None
+    }
+
+    fn list_children(&mut self) {
+        self.next_listing = Instant::now() + LIST_INTERVAL;
+        let all = self.descendants.list(&pid_of(&self.supervisor).into_iter().collect());
+        // Otherwise the list may contain the job.
+        if !matches!(self.supervisor.try_wait(), Ok(None)) {
+            return;
+        }
+        self.other_children = all.iter().map(|it| it.pid).collect();
+        // Whoever has spawned a child reaps it at once, so one that lingers is an orphan.
+        let zombies = all.iter().filter(|it| it.is_child() && it.is_zombie).map(|it| it.pid);
+        let earlier = std::mem::replace(&mut self.zombies, zombies.collect());
+        for pid in self.zombies.intersection(&earlier) {
+            let _ = waitpid(Some(*pid), WaitOptions::NOHANG);
+        }
+    }
+
+    /// Kills the job of a dead supervisor, and waits for its end. Cancel safe.
+    async fn kill_orphans(&mut self) -> Failure {
+        let _ = self.supervisor.wait().await;
+        let members = self.orphans.get_or_insert_with(|| Members::new(self.target));
+        members.excluded.extend(self.other_children.iter().chain(&self.daemons));
+        loop {
+            let all = members.list();
+            members.send_to_all(&all, Signal::KILL);
+            // Without a list, the command's ID is not safe to use again.
+            self.target.inspect(|it| members.forget(it.pid));
+            if members.remaining(&all) == Remaining::Nothing {
+                let outcome = members.outcome(uses_group());
+                return Failure::other(format!("the command's supervisor died, and {outcome}"));
+            }
+            sleep(POLL).await;
+            for process in all.iter().filter(|it| it.is_child()) {
+                let _ = waitpid(Some(process.pid), WaitOptions::NOHANG);
+            }
+        }
     }
 }
 
-async fn spawn_supervisor(
+fn spawn_supervisor(
     command: &[OsString],
     variables: &[(&str, OsString)],
     is_group: bool,
 ) -> io::Result<(Child, Channel)> {
-    let name = format!("mmapctl-{:016x}", RandomState::new().hash_one(0));
-    let address = platform::socket_address(&name);
-    let listener = UnixListener::bind(&address)?;
+    let (channel, input) = Channel::create()?;
     let mut new = Command::new(platform::own_binary());
-    new.arg0(program()).args(platform::loader_arguments());
-    new.args(SUBCOMMAND).arg(name).args(command).envs(variables.iter().cloned());
+    new.arg0(program()).args(platform::loader_arguments()).stdin(input);
+    new.args(SUBCOMMAND).args(command).envs(variables.iter().cloned());
     if is_group {
         new.process_group(0);
     }
-    let connect = async {
-        let mut supervisor = new.spawn()?;
-        loop {
-            let (stream, _) = tokio::select! {
-                accepted = listener.accept() => accepted?,
-                status = supervisor.wait() => return Err(io::Error::other(status?.to_string())),
-            };
-            if let Some(channel) = Channel::to(pid_of(&supervisor), stream) {
-                return Ok((supervisor, channel));
-            }
-        }
-    };
-    let connected = connect.await;
-    // An abstract socket has no file.
-    let _ = std::fs::remove_file(address);
-    connected
+    Ok((new.spawn()?, channel))
 }

@@ -9,12 +9,10 @@ use std::io::{self, IsTerminal};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::Child;
 
 use crate::exit::Failure;
-use crate::platform;
 
 /// Whether a command that inherits standard input gets its own process group.
 pub(crate) fn uses_group() -> bool {
@@ -64,12 +62,6 @@ impl Target {
         if self.is_group || signal != Signal::INT {
             self.send(signal);
         }
-    }
-
-    pub(super) fn has_live_group(self) -> bool {
-        self.is_group
-            && test_kill_process_group(self.pid) != Err(Errno::SRCH)
-            && !platform::has_only_zombies(self.pid)
     }
 }
 

@@ -1,38 +1,39 @@
 //! The parent process of a job. It enforces the lock's deadlines even if `mmapctl` is dead or paused.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
-use std::io::{Write, stderr};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getppid, getsid, setpgid, wait};
-use tokio::net::UnixStream;
+use nix::sys::signal::{SIGTTOU, SigSet};
+use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getsid, setpgid, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::channel::{Channel, Ended, Limits, POLL, Request, SUBCOMMAND, Start, Started};
+use super::LIST_INTERVAL;
+use super::channel::{Channel, Ended, Report, Request, SUBCOMMAND, Start, Started};
+use super::descendants::Process;
+use super::members::Members;
 use super::process::{self, Target, exit_code};
-use crate::exit::{Failure, program};
-use crate::platform;
+use super::shutdown::{Action, Event, Exit, Remaining, Shutdown};
+use crate::exit::Failure;
 use crate::signals::{STOP_SIGNALS, Signals};
+use crate::{platform, show};
 use client::clock;
 
-/// SIGHUP counts as a reload if the command still runs after this time, or a longer grace period.
-const MIN_SIGHUP_WAIT: Duration = Duration::from_secs(1);
 /// After this time, the user is told why the job is not over although its command has exited.
 const SILENT_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the supervisor if `args` are its command line. It reads no options or credentials.
 #[must_use]
 pub fn run_if_supervisor(args: &[OsString]) -> Option<ExitCode> {
-    let [_, first, second, socket, command @ ..] = args else { return None };
+    let [_, first, second, command @ ..] = args else { return None };
     if [first, second] != SUBCOMMAND || command.is_empty() {
         return None;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime
-        .map_err(failed)
-        .and_then(|it| it.block_on(supervise(&socket.to_string_lossy(), command)));
+    let result = runtime.map_err(failed).and_then(|it| it.block_on(supervise(command)));
     Some(result.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS))
 }
 
@@ -40,175 +41,193 @@ fn failed(error: std::io::Error) -> Failure {
     Failure::other(format!("the command's supervisor cannot start: {error}"))
 }
 
-async fn supervise(socket: &str, command: &[OsString]) -> Result<(), Failure> {
+async fn supervise(command: &[OsString]) -> Result<(), Failure> {
     let mut signals = Signals::with_user_signals()?;
     let mut exits = signal(SignalKind::child()).map_err(failed)?;
     platform::adopt_orphans();
-    let stream = UnixStream::connect(platform::socket_address(socket)).await.map_err(failed)?;
-    let Some(mut channel) = Channel::to(getppid(), stream) else { return Ok(()) };
-    let Some(start) = channel.receive().await else { return Ok(()) };
-    let mut job = match Supervised::start(command, &start) {
-        Ok(job) => job,
+    let (mut channel, input) = Channel::inherit().map_err(failed)?;
+    let Some(start) = channel.receive::<Start>().await else { return Ok(()) };
+    let target = match spawn(command, input, &start) {
+        Ok(target) => target,
         Err(refusal) => {
-            channel.send(&refusal).await;
+            channel.close(&refusal).await;
             return Ok(());
         }
     };
-    channel.send(&Started::Running(job.target.pid.as_raw_nonzero().get())).await;
+    channel.send(&Started::Running(target.pid.as_raw_pid()));
+    let mut job = Supervised {
+        channel,
+        target,
+        members: Members::new(Some(target)),
+        shutdown: start.shutdown,
+        next_listing: clock::now() + LIST_INTERVAL,
+        reported_daemons: HashSet::new(),
+        code: None,
+        explain_at: None,
+    };
     let mut has_parent = true;
     loop {
+        let now = clock::now();
         tokio::select! {
             biased;
-            request = channel.receive(), if has_parent => {
+            request = job.channel.receive(), if has_parent => {
                 has_parent = request.is_some();
                 job.handle_request(request);
             }
-            // systemd signals every process of a service, so the command has this one already.
-            signal = signals.next() => job.record_signal(signal),
+            signal = signals.next() => {
+                job.shutdown.handle(Event::Signal(signal), clock::now());
+                job.channel.send(&Report::Signal(signal.as_raw()));
+            }
             _ = exits.recv() => {}
-            () = clock::sleep_until(job.next_check()) => {}
+            () = clock::sleep_until(job.shutdown.next_check(now).min(job.next_listing)) => {}
         }
-        if let Some(ended) = job.reap() {
-            channel.send(&ended).await;
+        if let Some(ended) = job.step() {
+            job.channel.close(&Report::Ended(ended)).await;
             return Ok(());
         }
-        job.enforce_limits();
     }
 }
 
+fn spawn(command: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, Started> {
+    if start.shutdown.is_too_late_to_start(clock::now()) {
+        return Err(Started::TooLate);
+    }
+    let child = process::command(command, start.is_group).stdin(input).spawn();
+    let child =
+        child.map_err(|error| Started::Failed(format!("{}: {error}", command[0].display())))?;
+    // On a terminal, the command has inherited the foreground group. Ctrl-Z must not stop us too.
+    // A session leader's group ignores Ctrl-Z, but only while the command's parent stays in it.
+    if getsid(None) != Ok(getpgrp()) {
+        let _ = setpgid(None, None);
+    }
+    // Nor must a message, if the terminal suspends background writers.
+    let _ = SigSet::from(SIGTTOU).thread_block();
+    Ok(Target { pid: Pid::from_child(&child), is_group: start.is_group })
+}
+
 struct Supervised {
+    channel: Channel,
     target: Target,
-    limits: Limits,
-    grace: Duration,
-    /// The end of the grace after a signal.
-    grace_end: Duration,
-    /// If the command exits before this time, the rest of its group is awaited too.
-    stopping_until: Duration,
-    is_expired: bool,
+    members: Members,
+    shutdown: Shutdown,
+    /// When to look for daemons. Their adoption raises no event.
+    next_listing: Duration,
+    reported_daemons: HashSet<Pid>,
     code: Option<u8>,
     explain_at: Option<Duration>,
 }
 
 impl Supervised {
-    fn start(command: &[OsString], start: &Start) -> Result<Self, Started> {
-        let Start { limits, grace, is_group } = *start;
-        if clock::now() >= limits.terminate {
-            return Err(Started::TooLate);
-        }
-        let child = process::command(command, is_group).spawn();
-        let child =
-            child.map_err(|error| Started::Failed(format!("{}: {error}", command[0].display())))?;
-        // On a terminal, the command has inherited the foreground group. Ctrl-Z must not stop us too.
-        // A session leader's group ignores Ctrl-Z, but only while the command's parent stays in it.
-        if getsid(None) != Ok(getpgrp()) {
-            let _ = setpgid(None, None);
-        }
-        let target = Target { pid: Pid::from_child(&child), is_group };
-        Ok(Self {
-            target,
-            limits,
-            grace,
-            grace_end: Duration::MAX,
-            stopping_until: Duration::ZERO,
-            is_expired: false,
-            code: None,
-            explain_at: None,
-        })
-    }
-
     /// `None` means that `mmapctl` has died.
     fn handle_request(&mut self, request: Option<Request>) {
+        let now = clock::now();
         match request {
-            // A late renewal does not prolong a shutdown.
-            Some(Request::Limit(new)) if self.is_expired => {
-                self.limits.kill = self.limits.kill.min(new.kill)
-            }
-            Some(Request::Limit(new)) => self.limits = new,
+            Some(Request::Limit(limits)) => self.shutdown.handle(Event::Limit(limits), now),
             Some(Request::Forward(number)) => {
                 if let Some(signal) = Signal::from_named_raw(number) {
-                    self.record_signal(signal);
-                    self.target.forward(signal);
+                    self.shutdown.handle(Event::Signal(signal), now);
+                    self.members.forward(signal);
                 }
             }
-            None => self.limits.terminate = Duration::ZERO,
+            Some(Request::AllTerminated) => self.members.mark_all_terminated(),
+            None => self.shutdown.handle(Event::Abandoned, now),
         }
     }
 
-    fn record_signal(&mut self, signal: Signal) {
-        match signal {
-            Signal::TERM | Signal::INT => self.begin_grace(),
-            _ if !self.holds_lock() => {}
-            // A JVM only prints its threads, so the grace begins when the command exits.
-            Signal::QUIT => self.stopping_until = Duration::MAX,
-            Signal::HUP => {
-                self.stopping_until =
-                    self.stopping_until.max(clock::now() + MIN_SIGHUP_WAIT.max(self.grace))
+    /// Does what is due, and returns the result once the job is over.
+    fn step(&mut self) -> Option<Ended> {
+        let now = clock::now();
+        // Listed before the reaping, so that the orphans of a killed command are not taken for daemons.
+        let listing = (now >= self.next_listing).then(|| self.members.list());
+        self.reap();
+        if let Some(all) = listing {
+            self.next_listing = now + LIST_INTERVAL;
+            if self.code.is_none() && !self.shutdown.is_stopping(now) {
+                self.members.exclude_daemons(&all);
             }
-            _ => {}
+        }
+        self.report_daemons();
+
+        let rest = self.code.map(|_| self.members.list());
+        let remaining = rest.as_ref().map_or(Remaining::Group, |it| self.members.remaining(it));
+        if self.explain_at.take_if(|at| *at <= now).is_some() {
+            self.explain_wait(remaining, rest.as_deref().unwrap_or_default());
+        }
+        let action = self.shutdown.decide(remaining, clock::now())?;
+        let all = rest.unwrap_or_else(|| self.members.list());
+        match action {
+            Action::Terminate => self.members.forward(Signal::TERM),
+            Action::TerminateRest => self.members.terminate_rest(&all),
+            Action::Kill => self.members.send_to_all(&all, Signal::KILL),
+            Action::Finish => {
+                if self.shutdown.is_stopping(now) {
+                    self.members.name_unstoppable(&all);
+                }
+                let outcome = self.members.outcome(self.target.is_group);
+                return Some(Ended {
+                    code: self.code?,
+                    is_expired: self.shutdown.is_expired(),
+                    outcome,
+                });
+            }
+        }
+        None
+    }
+
+    /// Reaps the command and its orphans.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            let is_command = pid == self.target.pid && self.code.is_none();
+            if let Some(signal) = status.stopping_signal() {
+                if is_command {
+                    self.channel.send(&Report::Suspended(signal));
+                }
+                continue;
+            }
+            self.members.forget(pid);
+            if is_command {
+                self.record_exit(ExitStatus::from_raw(status.as_raw()));
+            }
         }
     }
 
-    /// A registration has no lock, and must end as soon as its command dies.
-    fn holds_lock(&self) -> bool {
-        self.limits.kill != Limits::NONE.kill
-    }
-
-    fn begin_grace(&mut self) {
-        self.stopping_until = Duration::MAX;
-        if !self.grace.is_zero() {
-            self.grace_end = self.grace_end.min(clock::now() + self.grace);
-        }
-    }
-
-    /// Reaps the command and its orphans, and returns the result once the job is over.
-    fn reap(&mut self) -> Option<Ended> {
-        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
-            if pid == self.target.pid {
-                let status = ExitStatus::from_raw(status.as_raw());
-                self.code = Some(exit_code(status));
-                self.explain_at = Some(clock::now() + SILENT_WAIT);
-                // A signal to the whole service may reach the command first.
-                let was_stopped =
-                    STOP_SIGNALS.iter().any(|it| status.signal() == Some(it.as_raw()));
-                if (was_stopped && self.holds_lock()) || clock::now() < self.stopping_until {
-                    self.begin_grace();
+    fn record_exit(&mut self, status: ExitStatus) {
+        let now = clock::now();
+        let exit = match status.signal() {
+            Some(it) if STOP_SIGNALS.map(Signal::as_raw).contains(&it) => Exit::StopSignal,
+            Some(_) => Exit::Abnormal,
+            None if self.shutdown.is_stopping(now) => Exit::Normal,
+            None => {
+                let all = self.members.list();
+                if self.members.has_spared(&all) {
+                    self.members.exclude_daemons(&all);
+                    Exit::Abnormal
+                } else {
+                    Exit::Normal
                 }
             }
-        }
-        let ended = Ended { code: self.code?, is_expired: self.is_expired };
-        if self.explain_at.take_if(|at| *at <= clock::now()).is_some() {
-            let group = self.target.pid.as_raw_nonzero();
-            // A full pipe must not keep the supervisor from its deadlines.
-            let _ = std::thread::Builder::new().spawn(move || {
-                writeln!(stderr(), "{}: waiting for the rest of process group {group}", program())
-            });
-        }
-        let awaits_group = self.is_expired || self.stopping_until == Duration::MAX;
-        (!awaits_group || !self.target.has_live_group()).then_some(ended)
+        };
+        self.shutdown.handle(Event::Exited(exit), now);
+        self.code = Some(exit_code(status));
+        self.explain_at = Some(now + SILENT_WAIT);
+        self.channel.send(&Report::Exited);
     }
 
-    fn enforce_limits(&mut self) {
-        let now = clock::now();
-        let expires = !self.is_expired && now >= self.limits.terminate;
-        self.is_expired |= expires;
-        if now >= self.limits.kill.min(self.grace_end) {
-            self.target.send(Signal::KILL);
-        } else if expires {
-            self.target.send(Signal::TERM);
+    /// If this process is killed, `mmapctl` must spare the same processes.
+    fn report_daemons(&mut self) {
+        if self.reported_daemons != self.members.excluded {
+            self.reported_daemons.clone_from(&self.members.excluded);
+            let daemons = self.reported_daemons.iter().map(|it| it.as_raw_pid());
+            self.channel.send(&Report::Daemons(daemons.collect()));
         }
     }
 
-    fn next_check(&self) -> Duration {
-        let now = clock::now();
-        let limit = if self.is_expired { self.limits.kill } else { self.limits.terminate };
-        let next = limit.min(self.grace_end);
-        if next <= now {
-            // The signal is due or has been sent. A process can take long to die in disk I/O.
-            now + POLL / 5
-        } else if self.code.is_some() {
-            next.min(now + POLL)
-        } else {
-            next
+    fn explain_wait(&self, remaining: Remaining, rest: &[Process]) {
+        if remaining == Remaining::Group {
+            let group = self.target.pid;
+            show::aside_in_background(format!("waiting for the rest of process group {group}"));
+        } else if let Some(process) = rest.first() {
+            show::aside_in_background(format!("waiting for {process}"));
         }
     }
 }

@@ -1,0 +1,205 @@
+//! Decides when a job is signalled, and when it is over. This is a pure function of events and time.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+
+/// How often the job is checked while it shuts down.
+pub(super) const POLL: Duration = Duration::from_millis(50);
+/// SIGHUP counts as a reload if the command still runs after this time, or a longer grace period.
+const MIN_SIGHUP_WAIT: Duration = Duration::from_secs(1);
+/// A signal to a whole service or terminal may end the command before it reaches us. So the other
+/// processes are left alone for this time after the command's exit.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// When the command gets SIGTERM and the job SIGKILL, by [`client::clock`].
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Limits {
+    pub(crate) terminate: Duration,
+    pub(crate) kill: Duration,
+}
+
+impl Limits {
+    pub(crate) const NONE: Self = Self { terminate: Duration::MAX, kill: Duration::MAX };
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Event {
+    /// The job has got this signal, or gets it now.
+    Signal(Signal),
+    Limit(Limits),
+    /// `mmapctl` has died.
+    Abandoned,
+    Exited(Exit),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) enum Exit {
+    Normal,
+    /// By SIGTERM, SIGINT, SIGHUP or SIGQUIT.
+    StopSignal,
+    /// By another signal, or before workers that were left out of a reload.
+    Abnormal,
+}
+
+/// What is left of the job.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Remaining {
+    Nothing,
+    /// Members of the command's process group, and possibly others.
+    Group,
+    Others,
+    /// Only processes that we may not signal.
+    Unstoppable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Action {
+    /// Forward SIGTERM, as if `mmapctl` had received it.
+    Terminate,
+    /// Send SIGTERM to each process that has not had one.
+    TerminateRest,
+    Kill,
+    /// The lock can be released.
+    Finish,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Shutdown {
+    limits: Limits,
+    /// Unless it is zero, it limits the shutdown after a signal.
+    grace: Duration,
+    /// Without a grace, it limits the wait for processes that nobody has asked to stop.
+    ttl: Duration,
+    kill_at: Duration,
+    /// If the command exits before this time, a signal has stopped it.
+    stopping_until: Duration,
+    has_term_or_int: bool,
+    is_expired: bool,
+    exit: Option<(Exit, Duration)>,
+    is_rest_terminated: bool,
+}
+
+impl Shutdown {
+    pub(crate) fn new(limits: Limits, grace: Duration, ttl: Duration) -> Self {
+        Self {
+            limits,
+            grace,
+            ttl,
+            kill_at: Duration::MAX,
+            stopping_until: Duration::ZERO,
+            has_term_or_int: false,
+            is_expired: false,
+            exit: None,
+            is_rest_terminated: false,
+        }
+    }
+
+    pub(super) fn is_too_late_to_start(&self, now: Duration) -> bool {
+        now >= self.limits.terminate
+    }
+
+    /// Whether the job was stopped by its [`Limits`].
+    pub(super) fn is_expired(&self) -> bool {
+        self.is_expired
+    }
+
+    pub(super) fn handle(&mut self, event: Event, now: Duration) {
+        match event {
+            Event::Signal(Signal::TERM | Signal::INT) => {
+                (self.stopping_until, self.has_term_or_int) = (Duration::MAX, true);
+                if !self.grace.is_zero() {
+                    self.kill_at = self.kill_at.min(now + self.grace);
+                }
+            }
+            // A JVM only prints its threads, so the grace begins when the command exits.
+            Event::Signal(Signal::QUIT) => self.stopping_until = Duration::MAX,
+            Event::Signal(Signal::HUP) => {
+                let until = now + MIN_SIGHUP_WAIT.max(self.grace);
+                self.stopping_until = self.stopping_until.max(until);
+            }
+            Event::Signal(_) => {}
+            // A late renewal does not prolong a shutdown.
+            Event::Limit(new) if self.is_expired => {
+                self.limits.kill = self.limits.kill.min(new.kill)
+            }
+            Event::Limit(new) => self.limits = new,
+            Event::Abandoned => self.limits.terminate = Duration::ZERO,
+            Event::Exited(exit) => self.exit = Some((exit, now)),
+        }
+    }
+
+    /// Whether the job is being stopped. Then it gets no new daemons, and outlives its command.
+    pub(super) fn is_stopping(&self, now: Duration) -> bool {
+        self.is_expired
+            || self.is_signalled(now)
+            || self.exit.is_some_and(|(exit, _)| exit == Exit::Abnormal)
+    }
+
+    fn is_signalled(&self, now: Duration) -> bool {
+        let (exit, time) = self.exit.unwrap_or((Exit::Normal, now));
+        exit == Exit::StopSignal || time < self.stopping_until
+    }
+
+    /// False for a registration.
+    fn has_lock(&self) -> bool {
+        self.limits.kill != Limits::NONE.kill
+    }
+
+    /// `remaining` matters only after the command's exit.
+    pub(super) fn decide(&mut self, remaining: Remaining, now: Duration) -> Option<Action> {
+        let expires = !self.is_expired && now >= self.limits.terminate;
+        let is_settled = self.exit.is_some_and(|(_, time)| expires || now >= time + SETTLE);
+        if self.exit.is_some() {
+            if remaining == Remaining::Nothing {
+                return Some(Action::Finish);
+            }
+            if !self.is_stopping(now) {
+                return is_settled.then_some(Action::Finish);
+            }
+            self.limit_rest(remaining, now);
+        }
+        self.is_expired |= expires;
+        if now >= self.limits.kill.min(self.kill_at) {
+            // A valid lock is kept for a process that cannot be killed.
+            let is_futile = self.exit.is_some()
+                && remaining == Remaining::Unstoppable
+                && (!self.has_lock() || now >= self.limits.kill);
+            Some(if is_futile { Action::Finish } else { Action::Kill })
+        } else if is_settled {
+            let is_first = !std::mem::replace(&mut self.is_rest_terminated, true);
+            is_first.then_some(Action::TerminateRest)
+        } else {
+            expires.then_some(Action::Terminate)
+        }
+    }
+
+    /// After a stop signal, the command's group may take as long as the command itself could.
+    fn limit_rest(&mut self, remaining: Remaining, now: Duration) {
+        let is_signalled = self.is_signalled(now);
+        let is_asked = self.has_term_or_int || self.is_expired || (is_signalled && self.has_lock());
+        let is_unlimited = is_asked && remaining == Remaining::Group;
+        if !is_unlimited || (is_signalled && !self.grace.is_zero()) {
+            let time = if self.grace.is_zero() { self.ttl } else { self.grace };
+            self.kill_at = self.kill_at.min(now + time);
+        }
+    }
+
+    /// When [`Self::decide`] must be called again, unless an event comes first.
+    pub(super) fn next_check(&self, now: Duration) -> Duration {
+        let limit = if self.is_expired { self.limits.kill } else { self.limits.terminate };
+        let next = limit.min(self.kill_at);
+        if next <= now {
+            // The signal has been sent. A process can take long to die in disk I/O.
+            now + POLL
+        } else if self.exit.is_some() {
+            next.min(now + POLL)
+        } else {
+            next
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
