@@ -94,18 +94,24 @@ def outage(site: Site, restarted: list[Program]) -> None:
     assert site.keys("hosts/")[1:] == before[1:], "a healthy backend's key was written again"
 
 
+def start_traefik(site: Site, traefik: Path) -> str:
+    """Also creates the recipe's roles. Returns the token of the role `follower`."""
+    site.administer("roles.sh")
+    site.administer("router.sh")
+    token, config = site.administer("credentials.sh").strip(), site.folder / "traefik.yml"
+    config.write_text(config.read_text().replace("TOKEN", token) + "global:\n  checkNewVersion: false\n")
+    site.launch(f"{traefik} --configfile traefik.yml")
+    return token
+
+
 def main(binary: str) -> None:
     traefik, prometheus, coredns = programs()
     with Site(binary) as site:
         site.unpack("discovery.md")
-        site.administer("roles.sh")
-        site.administer("router.sh")
+        follower, web = start_traefik(site, traefik), site.create_token("web")
         site.administer("srv-roles.sh")
-        web, follower = site.create_token("web"), site.administer("credentials.sh").strip()
-        for file in site.folder / "traefik.yml", site.folder / "Corefile.srv":
-            file.write_text(file.read_text().replace("TOKEN", follower))
-        with (site.folder / "traefik.yml").open("a") as config:
-            config.write("global:\n  checkNewVersion: false\n")
+        corefile = site.folder / "Corefile.srv"
+        corefile.write_text(corefile.read_text().replace("TOKEN", follower))
         for address in BACKENDS:
             ip(CLIENTS, f"addr add {address}/24 dev eth0")
             (site.folder / address).mkdir()
@@ -120,7 +126,6 @@ def main(binary: str) -> None:
         site.launch("sh targets.sh", follower)
         site.launch("sh hosts.sh", follower)
         wait_for((site.folder / "targets").exists, "Prometheus has a directory to watch")
-        site.launch(f"{traefik} --configfile traefik.yml")
         site.launch(f"{coredns} -conf Corefile.srv")
         readers = [site.launch(f"{prometheus} --config.file prometheus.yml --storage.tsdb.path tsdb"), site.launch(str(coredns))]
         wait_for_followers(BACKENDS)
