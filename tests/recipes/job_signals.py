@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -127,7 +128,36 @@ def cleanup_is_not_interrupted(case: Case) -> None:
     job.wait(60)
 
 
-def postgresql(case: Case) -> None:
+def master_keeps_control_of_its_workers(case: Case) -> None:
+    job = start(case, f"{sys.executable} server log SIGTERM 'exec setsid {LISTEN} worker SIGTERM'; true")
+    pid_of(case, "log")
+    pid_of(case, "worker")
+    job.terminate()
+    wait_for(lambda: "waiting for" in "".join(case.lines("said")), "mmapctl waits for the master")
+    assert (heard(case, "log"), heard(case, "worker")) == (["SIGTERM"], [])
+    case.write("finished", "")
+    job.wait(60)
+
+
+def daemon_after_a_thread_dump_stays(case: Case) -> None:
+    daemon = f"setsid {LISTEN} daemon SIGTERM & until [ -s daemon ]; do sleep 0.05; done"
+    job = start(case, f"ulimit -c 0; trap 'dumped=1' QUIT; echo >began; until [ $dumped ]; do sleep 0.05; done; {daemon}")
+    case.await_lines("began")
+    job.send_signal(signal.SIGQUIT)
+    assert job.wait(60) == 0 and is_alive(pid_of(case, "daemon")) and not heard(case, "daemon")
+    case.write("finished", "")
+
+
+def nohup_outlives_a_reload(case: Case) -> None:
+    job = start(case, f"exec {sys.executable} server log SIGUSR1 \"trap '' USR1; echo \\$\\$ >helper; exec sleep 1000\"")
+    _, helper = pid_of(case, "log"), pid_of(case, "helper")
+    job.send_signal(signal.SIGUSR1)
+    case.await_lines("log", 2)
+    case.write("finished", "")
+    assert job.wait(60) == 0 and is_alive(helper)
+
+
+def postgresql(shell_line: str, case: Case) -> None:
     tools = max(Path("/usr/lib/postgresql").glob("*/bin"))
     port, nobody = free_port(), " ".join(NOBODY)
     options = f"-p {port} -k {case.folder} -h 127.0.0.1"
@@ -138,7 +168,7 @@ def postgresql(case: Case) -> None:
         return subprocess.run([*psql, "-c", ""], capture_output=True, check=False).returncode == 0
 
     # SIGTERM lets sessions finish, unless they get it themselves.
-    job = start(case, f"exec {nobody} {tools}/postgres -D data {options}")
+    job = start(case, shell_line.format(f"{nobody} {tools}/postgres -D data {options}"))
     wait_for(is_ready, "PostgreSQL starts")
     session = subprocess.Popen(psql, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
     assert session.stdin and session.stdout
@@ -147,7 +177,7 @@ def postgresql(case: Case) -> None:
     job.terminate()
     wait_for(lambda: not is_ready(), "PostgreSQL shuts down")
     assert session.communicate(b"select 2;\n", 60)[0] == b"2\n"
-    assert job.wait(60) == 0
+    assert job.wait(60) == (0 if shell_line.startswith("exec") else 143)
 
     assert start(case, f"{nobody} {tools}/pg_ctl start -D data -o '{options}'").wait(60) == 0
     assert is_ready()
@@ -170,8 +200,27 @@ def job_signals_its_parent(case: Case) -> None:
     assert start(case, "(kill $PPID); sleep 1000").wait(60) == 143
 
 
-def prompt_gets_the_terminal(case: Case) -> None:
-    ask = "sh -c 'read answer </dev/tty; echo $answer $(cat) >>log'"
+def survivor_of_sigquit_gets_sigterm_later(case: Case) -> None:
+    job = start(case, f"ulimit -c 0; {LISTEN} log SIGQUIT SIGTERM; true")
+    pid_of(case, "log")
+    sent = time.monotonic()
+    job.send_signal(signal.SIGQUIT)
+    assert case.await_lines("log", 3)[1:] == ["SIGQUIT", "SIGTERM"] and time.monotonic() - sent >= 5
+    case.write("finished", "")
+    assert job.wait(60) == 131
+
+
+def ctrl_c_after_a_prompt_stops_the_workers(case: Case) -> None:
+    case.write("job", f"trap 'exit 130' INT; read answer </dev/tty; timeout 1h {LISTEN} worker & wait")
+    with terminal(case, "echo | $MMAPD lock run $LOCK --ttl=1h -- sh job; [ $? = 130 ]") as keyboard:
+        keyboard.write(b"secret\n")
+        worker = pid_of(case, "worker")
+        keyboard.write(b"\x03")
+    assert not is_alive(worker)
+
+
+def prompt_gets_the_terminal(wrapper: str, case: Case) -> None:
+    ask = f"{wrapper} sh -c 'read answer </dev/tty; echo $answer $(cat) >>log'"
     with terminal(case, f"echo piped | $MMAPD lock run $LOCK --ttl=1h -- {ask}; read later; echo $later >>log") as keyboard:
         keyboard.write(b"secret\nagain\n")
     assert case.lines("log") == ["secret piped", "again"]
@@ -223,11 +272,16 @@ UNCHANGED: dict[str, Callable[[Case], None]] = {
     "Ctrl-C with piped input": partial(ctrl_c_arrives_once, "echo |"),
     **{it.__name__: it for it in (standby_takes_over_after_an_oom_kill, background_process_stays, server_below_a_trap_reloads,
                                   worker_below_a_trap_stops, systemd_signals_every_process, cleanup_is_not_interrupted,
-                                  command_inherits_no_socket)},
+                                  master_keeps_control_of_its_workers, daemon_after_a_thread_dump_stays,
+                                  nohup_outlives_a_reload, command_inherits_no_socket)},
 }
-CORRECTED = {it.__name__: it for it in (
-    reload_spares_workers_without_a_handler, job_signals_its_parent, prompt_gets_the_terminal, ctrl_z_returns_to_the_shell,
-    children_on_a_terminal_are_stopped, unstoppable_process_is_named, other_children_of_mmapctl_survive)}
+POSTGRESQL = {f"PostgreSQL in `{line}`": partial(postgresql, line) for line in ("exec {}", "{}; true")}
+CORRECTED: dict[str, Callable[[Case], None]] = {
+    **{f"a prompt below `{it}`": partial(prompt_gets_the_terminal, it) for it in ("env", "runuser -u root --", "timeout --foreground 1h")},
+    **{it.__name__: it for it in (reload_spares_workers_without_a_handler, job_signals_its_parent, survivor_of_sigquit_gets_sigterm_later,
+                                  ctrl_c_after_a_prompt_stops_the_workers, ctrl_z_returns_to_the_shell, children_on_a_terminal_are_stopped,
+                                  unstoppable_process_is_named, other_children_of_mmapctl_survive)},
+}
 
 
 def main() -> None:
@@ -238,7 +292,7 @@ def main() -> None:
     with Mmapd(arguments.binary) as node:
         if arguments.previous:
             for binary in arguments.previous, arguments.binary:
-                run_cases(node, binary, {**UNCHANGED, "PostgreSQL": postgresql}, at_once=4)
+                run_cases(node, binary, UNCHANGED | POSTGRESQL, at_once=4)
         else:
             run_cases(node, arguments.binary, {**UNCHANGED, **CORRECTED}, at_once=8)
 

@@ -129,7 +129,7 @@ impl Client {
     ) -> Result<LockGuard, Error> {
         let start = Instant::now();
         let ttl = how.ttl.unwrap_or(TTL);
-        let mut wait = how.wait;
+        let left = || how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
         loop {
             let session = match how.lease {
                 Some(_) => None,
@@ -137,15 +137,15 @@ impl Client {
             };
             let lease = how.lease.or(session.as_ref().map(Session::lease));
             let valid_until = lease.and_then(|id| locked(&self.inner.sessions).get(&id).cloned());
-            let lock =
-                self.lock_with_origin(name, &LockOptions { lease, wait, ..how.clone() }).await;
-            wait = how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
+            // The session may have waited for the end of an outage.
+            let request = LockOptions { lease, wait: left(), ..how.clone() };
+            let lock = self.lock_with_origin(name, &request).await;
             // An outage during the wait can end the session. Then queue again with a new one.
             let is_replaced = lock.as_ref().is_err_and(|it| it.is(OTHER_CLUSTER));
             let is_lost = session.as_ref().is_some_and(|it| is_replaced || !it.is_alive());
             let is_answered =
                 lock.as_ref().err().is_none_or(|it| it.is("conflict") || it.is("not-found"));
-            if !(is_lost && is_answered && wait.is_some_and(|wait| !wait.is_zero())) {
+            if !(is_lost && is_answered && left().is_some_and(|wait| !wait.is_zero())) {
                 let (lock, origin) = lock?;
                 let client = self.without_deadline();
                 let held = HeldLock { client, lock, origin, valid_until, etcd_key: None };

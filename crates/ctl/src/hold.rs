@@ -154,8 +154,7 @@ impl Run {
     ) -> Result<Option<Turn>, Failure> {
         let start = Instant::now();
         loop {
-            let wait = self.wait.saturating_sub(start.elapsed());
-            match self.wait_once(&client.with_deadline(patience), wait, runs).await {
+            match self.wait_once(&client.with_deadline(patience), start, runs).await {
                 Ok(Waited::Turn(turn)) => return Ok(Some(*turn)),
                 Ok(Waited::Skipped) => return Ok(None),
                 Ok(Waited::Interrupted(why)) if start.elapsed() >= self.wait.max(patience) => {
@@ -176,15 +175,18 @@ impl Run {
     async fn wait_once(
         &self,
         client: &Client,
-        wait: Duration,
+        start: Instant,
         runs: Option<&Runs<'_>>,
     ) -> Result<Waited, Error> {
-        let wait = Some(wait).filter(|it| !it.is_zero());
-        let how = LockOptions { ttl: Some(self.ttl), wait, owner: self.owner.clone(), lease: None };
         let mut options = HoldOptions::default();
         options.grace = self.grace;
         options.etcd = self.etcd.then(|| self.owner().into());
-        let lock = client.hold_with(self.name.as_bytes(), &how, &options);
+        let lock = async {
+            let wait = Some(self.wait.saturating_sub(start.elapsed())).filter(|it| !it.is_zero());
+            let how =
+                LockOptions { ttl: Some(self.ttl), wait, owner: self.owner.clone(), lease: None };
+            client.hold_with(self.name.as_bytes(), &how, &options).await
+        };
         let guard = match runs {
             Some(runs) => runs.wait_for_turn(lock).await,
             None => lock.await.map(Some),
@@ -294,7 +296,9 @@ async fn release(guard: LockGuard, code: u8) -> Result<(), Failure> {
     match (code, guard.release().await) {
         (0, Ok(true)) => Ok(()),
         (0, Ok(false)) => Err(Failure::unavailable(LOST)),
-        (0, Err(error)) => Err(error.into()),
+        (0, Err(error)) => {
+            Err(Failure::from(error).about("the command succeeded, but its lock was not released"))
+        }
         (code, Ok(false)) => Err(Failure::of_program(code, LOST)),
         (code, Ok(true) | Err(_)) => Err(Failure::of_program(code, "")),
     }

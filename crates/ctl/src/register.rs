@@ -226,10 +226,17 @@ impl Service {
 
     /// Delays `signal`. A second signal ends the drain early, and replaces it.
     async fn drain(&mut self, time: Duration, signal: Signal) -> Event {
-        match timeout(time, self.next()).await {
-            Err(_) => Event::Drained(signal),
-            Ok(Event::Stop(second)) => Event::Drained(second),
-            Ok(event) => event,
+        let start = Instant::now();
+        loop {
+            match timeout(time.saturating_sub(start.elapsed()), self.next()).await {
+                Err(_) => return Event::Drained(signal),
+                // The command may survive this one.
+                Ok(Event::Stop(Signal::QUIT)) if signal != Signal::QUIT => {
+                    self.job.forward(Signal::QUIT)
+                }
+                Ok(Event::Stop(second)) => return Event::Drained(second),
+                Ok(event) => return event,
+            }
         }
     }
 

@@ -179,8 +179,14 @@ fn sigquit_drains_and_a_survivor_is_registered_again() {
     signal(&child, Signal::QUIT);
     take(dir, "dumped");
     wait_for_keys(&ctl, 2);
-    take(dir, "pid");
-    assert_eq!(ended(child, dir).0, Some(7));
+
+    // SIGQUIT does not end the drain of another signal.
+    signal(&child, Signal::TERM);
+    wait_for_keys(&ctl, 0);
+    signal(&child, Signal::QUIT);
+    take(dir, "dumped");
+    signal(&child, Signal::TERM);
+    assert_eq!(ended(child, dir).0, Some(9));
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(super) enum Request {
     Forward(i32),
     /// Both processes got SIGTERM, so its sender has signalled the whole job, as systemd does.
     AllTerminated,
+    /// The job needs the terminal, and may get it from now on.
+    HasTerminal,
 }
 
 /// The supervisor's further messages.

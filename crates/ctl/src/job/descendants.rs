@@ -11,6 +11,7 @@ use std::os::unix::fs::DirEntryExt;
 use rustix::process::{Pid, Signal, getpid};
 
 use crate::show;
+use crate::signals::is_in_mask;
 
 /// The names of shells, without version numbers.
 const SHELLS: [&str; 13] = [
@@ -27,6 +28,7 @@ pub(super) struct Process {
     pub(super) session: Option<Pid>,
     /// All its threads have exited.
     pub(super) is_zombie: bool,
+    pub(super) is_suspended: bool,
     name: String,
 }
 
@@ -45,6 +47,7 @@ impl Process {
             group: id(group),
             session: id(session),
             is_zombie: state == "Z" && fields.get(17) == Some(&"1"),
+            is_suspended: state == "T",
             name: show::text(name.as_bytes()),
         })
     }
@@ -55,13 +58,27 @@ impl Process {
 
     /// Whether it catches the signal, or blocks it to read it from a `signalfd`.
     pub(super) fn handles(&self, signal: Signal) -> bool {
+        self.has_in_mask(&["SigCgt:", "SigBlk:"], signal)
+    }
+
+    pub(super) fn survives(&self, signal: Signal) -> bool {
+        self.has_in_mask(&["SigCgt:", "SigBlk:", "SigIgn:"], signal)
+    }
+
+    fn has_in_mask(&self, fields: &[&str], signal: Signal) -> bool {
         let status = fs::read(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
-        ["SigCgt:", "SigBlk:"].iter().any(|mask| crate::signals::is_in_mask(&status, mask, signal))
+        fields.iter().any(|field| is_in_mask(&status, field, signal))
+    }
+
+    /// Whether it decides itself which of its children hear a signal. A shell does not pass signals
+    /// on, and runs a trap only after the foreground process has exited.
+    pub(super) fn is_master_for(&self, signal: Signal) -> bool {
+        self.handles(signal) && !self.may_be_shell()
     }
 
     /// A script has its own name, so this looks at the executable.
-    pub(super) fn may_be_shell(&self) -> bool {
+    fn may_be_shell(&self) -> bool {
         let Ok(path) = fs::read_link(format!("/proc/{}/exe", self.pid)) else { return true };
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.split(|it: char| !it.is_ascii_alphabetic())

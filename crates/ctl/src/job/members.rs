@@ -2,16 +2,17 @@
 //! process in another session, with its descendants. Where descendants cannot be listed, the job is
 //! the command's process group.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getsid, kill_process, test_kill_process, test_kill_process_group,
+    Pid, Signal, getpgid, getppid, getsid, kill_process, test_kill_process, test_kill_process_group,
 };
 
 use super::descendants::{Descendants, Process};
 use super::process::Target;
 use super::shutdown::Remaining;
+use super::sigterm::Sigterms;
 use crate::show;
 use crate::signals::STOP_SIGNALS;
 
@@ -25,9 +26,9 @@ pub(super) struct Members {
     group: Option<Pid>,
     /// The children of this process that are not part of the job.
     pub(super) excluded: HashSet<Pid>,
-    /// Whether a process has had SIGTERM, for those that existed when one was sent.
-    terminated: HashMap<Pid, bool>,
-    is_group_terminated: bool,
+    /// The processes that existed at a SIGQUIT, which may have killed their parents. They are no daemons.
+    present_at_quit: HashSet<Pid>,
+    sigterms: Sigterms,
     /// The processes that were left out of a reload.
     spared: HashSet<Pid>,
     /// The descriptions of the processes that we may not signal.
@@ -41,8 +42,8 @@ impl Members {
             command: target.map(|it| it.pid),
             group: target.filter(|it| it.is_group).map(|it| it.pid),
             excluded: HashSet::new(),
-            terminated: HashMap::new(),
-            is_group_terminated: false,
+            present_at_quit: HashSet::new(),
+            sigterms: Sigterms::default(),
             spared: HashSet::new(),
             unstoppable: Vec::new(),
         }
@@ -63,7 +64,8 @@ impl Members {
         let session = getsid(None).ok();
         let adopted = all.iter().filter(|it| it.is_child() && Some(it.pid) != self.command);
         let daemons = adopted.filter(|it| it.session != session && !it.is_zombie);
-        self.excluded.extend(daemons.map(|it| it.pid));
+        self.excluded
+            .extend(daemons.map(|it| it.pid).filter(|it| !self.present_at_quit.contains(it)));
     }
 
     fn is_in_group(&self, process: &Process) -> bool {
@@ -100,16 +102,29 @@ impl Members {
     /// Sends a signal to the command's group, or on a terminal to the command alone.
     pub(super) fn forward(&mut self, signal: Signal) {
         let all = self.list();
-        let Some(target) = self.target() else { return };
-        let (receivers, others): (Vec<_>, Vec<_>) =
-            all.iter().partition(|it| self.is_in_group(it) || Some(it.pid) == self.command);
-        if self.is_reload(signal, &all) {
+        let target = self.target();
+        // The keyboard's signals reach the whole foreground group, which is that of `mmapctl`.
+        let is_typed = self.group.is_none() && (signal == Signal::INT || signal == Signal::QUIT);
+        let group = if is_typed { getpgid(getppid()).ok() } else { self.group };
+        let is_receiver =
+            |it: &&Process| (group.is_some() && it.group == group) || Some(it.pid) == self.command;
+        let receivers: Vec<_> = all.iter().filter(is_receiver).collect();
+        self.sigterms.note_forwarded(signal, &receivers, &all);
+        if signal == Signal::TERM {
+            self.sigterms.group = self.group;
+        } else if signal == Signal::QUIT {
+            self.present_at_quit = all.iter().map(|it| it.pid).collect();
+        }
+
+        let Some(target) = target else { return };
+        let command = all.iter().find(|it| Some(it.pid) == self.command);
+        if RELOAD_SIGNALS.contains(&signal) && command.is_some_and(|it| it.is_master_for(signal)) {
             // Ask all first. A worker that the reload forks starts with its master's handlers.
-            let (handlers, spared): (Vec<&Process>, Vec<_>) =
-                receivers.iter().partition(|it| it.handles(signal));
+            let (survivors, spared): (Vec<&Process>, Vec<_>) =
+                receivers.iter().partition(|it| it.survives(signal));
             self.spared.retain(|pid| all.iter().any(|it| it.pid == *pid));
             self.spared.extend(spared.iter().map(|it| it.pid));
-            for process in handlers {
+            for process in survivors {
                 let _ = kill_process(process.pid, signal);
             }
         } else {
@@ -119,58 +134,40 @@ impl Members {
             // A suspended process would not handle it.
             target.send(Signal::CONT);
         }
-        if signal == Signal::TERM {
-            self.is_group_terminated |= target.is_group;
-            for process in others {
-                let has_had_one = self.has_had_sigterm(process);
-                self.terminated.insert(process.pid, has_had_one);
-            }
-            self.terminated.extend(receivers.iter().map(|it| (it.pid, true)));
-        }
         self.name_unstoppable(receivers);
     }
 
-    /// A server passes a reload on to those workers that need it. A shell does not, and its trap
-    /// runs only after the foreground process has exited.
-    fn is_reload(&self, signal: Signal, all: &[Process]) -> bool {
-        let command = all.iter().find(|it| Some(it.pid) == self.command);
-        RELOAD_SIGNALS.contains(&signal)
-            && command.is_some_and(|it| it.handles(signal) && !it.may_be_shell())
-    }
-
-    /// Notes that somebody else has sent SIGTERM to every process.
+    /// Notes that somebody else seems to have sent SIGTERM to every process. One that would have died
+    /// of it was missed.
     pub(super) fn mark_all_terminated(&mut self) {
         let all = self.list();
-        self.terminated.extend(all.iter().map(|it| (it.pid, true)));
+        let survivors: Vec<_> = all.iter().filter(|it| it.survives(Signal::TERM)).collect();
+        self.sigterms.note_sent(&survivors, &all);
     }
 
-    /// A process that was started after its parent's SIGTERM is part of that parent's cleanup.
-    fn has_had_sigterm(&self, process: &Process) -> bool {
-        let known = |pid| self.terminated.get(&pid).copied();
-        (self.is_group_terminated && self.is_in_group(process))
-            || known(process.pid).or_else(|| known(process.parent?)).unwrap_or(false)
-    }
-
-    /// Sends SIGTERM to each process that has not had one.
-    pub(super) fn terminate_rest(&mut self, all: &[Process]) {
-        let group = self.target().filter(|it| it.is_group && !self.is_group_terminated);
-        group.inspect(|it| it.send(Signal::TERM));
-        for process in all {
-            let has_had_one = self.has_had_sigterm(process);
-            self.terminated.insert(process.pid, has_had_one);
-            if !has_had_one && !self.is_in_group(process) {
-                let _ = kill_process(process.pid, Signal::TERM);
-            }
+    /// Sends SIGTERM to the processes that need one.
+    pub(super) fn terminate_rest(&mut self, all: &[Process], is_patient: bool) {
+        let due = self.sigterms.due(all, is_patient);
+        self.sigterms.note_sent(&due, all);
+        let count = |it: &[&Process]| it.iter().filter(|it| self.is_in_group(it)).count();
+        let is_group_due =
+            self.sigterms.group.is_none() && count(&due) == count(&Vec::from_iter(all));
+        let group = self.group.filter(|_| is_group_due);
+        self.sigterms.group = self.sigterms.group.or(group);
+        let singles = due.iter().filter(|it| group.is_none() || it.group != group);
+        let singles = singles.map(|it| Target { pid: it.pid, is_group: false });
+        for target in group.map(|pid| Target { pid, is_group: true }).into_iter().chain(singles) {
+            target.send(Signal::TERM);
+            target.send(Signal::CONT);
         }
-        self.send_to_all(all, Signal::CONT);
+        self.name_unstoppable(due);
     }
 
-    /// Sends a signal that does no harm if it arrives twice.
-    pub(super) fn send_to_all(&mut self, all: &[Process], signal: Signal) {
+    pub(super) fn kill(&mut self, all: &[Process]) {
         // Unlike the list, the group includes processes that have just been forked.
-        self.target().inspect(|it| it.send(signal));
+        self.target().inspect(|it| it.send(Signal::KILL));
         for process in all {
-            let _ = kill_process(process.pid, signal);
+            let _ = kill_process(process.pid, Signal::KILL);
         }
         self.name_unstoppable(all);
     }

@@ -7,6 +7,7 @@ mod descendants;
 mod members;
 mod process;
 mod shutdown;
+mod sigterm;
 mod supervisor;
 mod terminal;
 
@@ -137,7 +138,7 @@ impl Job {
                 report = channel.receive() => self.handle_report(report),
                 () = sleep_until(self.next_listing) => {
                     self.list_children();
-                    self.terminal.iter_mut().for_each(Terminal::resume_job);
+                    self.check_terminal();
                     None
                 }
             };
@@ -160,7 +161,7 @@ impl Job {
                 return self.handle_signal(Signal::from_named_raw(number)?, Receiver::Supervisor);
             }
             Some(Report::Suspended(number)) => {
-                self.terminal.as_mut()?.handle_suspension(Signal::from_named_raw(number)?);
+                self.handle_suspension(Signal::from_named_raw(number)?);
             }
             Some(Report::Daemons(all)) => {
                 self.daemons = all.into_iter().filter_map(Pid::from_raw).collect()
@@ -173,6 +174,29 @@ impl Job {
             }
         }
         None
+    }
+
+    fn handle_suspension(&mut self, signal: Signal) {
+        let Some(terminal) = &mut self.terminal else { return };
+        if signal == Signal::TTIN || signal == Signal::TTOU {
+            terminal.lend_soon();
+            self.send(&Request::HasTerminal);
+        } else {
+            terminal.pass_on_ctrl_z();
+        }
+    }
+
+    fn check_terminal(&mut self) {
+        let (Some(terminal), Some(target)) = (&mut self.terminal, self.target) else { return };
+        terminal.resume_job();
+        if terminal.is_lent() {
+            return;
+        }
+        // The supervisor learns only of the command's suspension. `runuser` and `timeout` are immune.
+        let all = self.descendants.list(&HashSet::new());
+        if all.iter().any(|it| it.is_suspended && it.group == Some(target.pid)) {
+            self.handle_suspension(Signal::TTIN);
+        }
     }
 
     /// A signal that both processes have received counts once.
@@ -214,7 +238,7 @@ impl Job {
         members.excluded.extend(self.other_children.iter().chain(&self.daemons));
         loop {
             let all = members.list();
-            members.send_to_all(&all, Signal::KILL);
+            members.kill(&all);
             // Without a list, the command's ID is not safe to use again.
             self.target.inspect(|it| members.forget(it.pid));
             if members.remaining(&all) == Remaining::Nothing {

@@ -12,6 +12,8 @@ const MIN_SIGHUP_WAIT: Duration = Duration::from_secs(1);
 /// A signal to a whole service or terminal may end the command before it reaches us. So the other
 /// processes are left alone for this time after the command's exit.
 const SETTLE: Duration = Duration::from_millis(100);
+/// How long a process that handles SIGINT or SIGQUIT may outlive the command before it gets SIGTERM.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// When the command gets SIGTERM and the job SIGKILL, by [`client::clock`].
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -39,7 +41,7 @@ pub(super) enum Exit {
     Normal,
     /// By SIGTERM, SIGINT, SIGHUP or SIGQUIT.
     StopSignal,
-    /// By another signal, or before workers that were left out of a reload.
+    /// By another signal, or possibly after a signal that has missed some processes.
     Abnormal,
 }
 
@@ -58,8 +60,11 @@ pub(super) enum Remaining {
 pub(super) enum Action {
     /// Forward SIGTERM, as if `mmapctl` had received it.
     Terminate,
-    /// Send SIGTERM to each process that has not had one.
-    TerminateRest,
+    /// Send SIGTERM to each process that has not had one. It is repeated, because more may need one.
+    TerminateRest {
+        /// Leave out those that handle SIGINT or SIGQUIT, and have got it.
+        is_patient: bool,
+    },
     Kill,
     /// The lock can be released.
     Finish,
@@ -73,12 +78,12 @@ pub(crate) struct Shutdown {
     /// Without a grace, it limits the wait for processes that nobody has asked to stop.
     ttl: Duration,
     kill_at: Duration,
-    /// If the command exits before this time, a signal has stopped it.
-    stopping_until: Duration,
+    /// If the command exits before this time, SIGHUP has stopped it.
+    hangup_until: Duration,
     has_term_or_int: bool,
+    has_quit: bool,
     is_expired: bool,
     exit: Option<(Exit, Duration)>,
-    is_rest_terminated: bool,
 }
 
 impl Shutdown {
@@ -88,11 +93,11 @@ impl Shutdown {
             grace,
             ttl,
             kill_at: Duration::MAX,
-            stopping_until: Duration::ZERO,
+            hangup_until: Duration::ZERO,
             has_term_or_int: false,
+            has_quit: false,
             is_expired: false,
             exit: None,
-            is_rest_terminated: false,
         }
     }
 
@@ -108,17 +113,14 @@ impl Shutdown {
     pub(super) fn handle(&mut self, event: Event, now: Duration) {
         match event {
             Event::Signal(Signal::TERM | Signal::INT) => {
-                (self.stopping_until, self.has_term_or_int) = (Duration::MAX, true);
+                self.has_term_or_int = true;
                 if !self.grace.is_zero() {
                     self.kill_at = self.kill_at.min(now + self.grace);
                 }
             }
             // A JVM only prints its threads, so the grace begins when the command exits.
-            Event::Signal(Signal::QUIT) => self.stopping_until = Duration::MAX,
-            Event::Signal(Signal::HUP) => {
-                let until = now + MIN_SIGHUP_WAIT.max(self.grace);
-                self.stopping_until = self.stopping_until.max(until);
-            }
+            Event::Signal(Signal::QUIT) => self.has_quit = true,
+            Event::Signal(Signal::HUP) => self.hangup_until = now + MIN_SIGHUP_WAIT.max(self.grace),
             Event::Signal(_) => {}
             // A late renewal does not prolong a shutdown.
             Event::Limit(new) if self.is_expired => {
@@ -130,7 +132,12 @@ impl Shutdown {
         }
     }
 
-    /// Whether the job is being stopped. Then it gets no new daemons, and outlives its command.
+    /// A process that is adopted during a shutdown belongs to the job. SIGQUIT may not begin one.
+    pub(super) fn allows_daemons(&self, now: Duration) -> bool {
+        !self.is_expired && !self.has_term_or_int && now >= self.hangup_until && self.exit.is_none()
+    }
+
+    /// Whether the job must end with its command.
     pub(super) fn is_stopping(&self, now: Duration) -> bool {
         self.is_expired
             || self.is_signalled(now)
@@ -139,7 +146,10 @@ impl Shutdown {
 
     fn is_signalled(&self, now: Duration) -> bool {
         let (exit, time) = self.exit.unwrap_or((Exit::Normal, now));
-        exit == Exit::StopSignal || time < self.stopping_until
+        exit == Exit::StopSignal
+            || self.has_term_or_int
+            || self.has_quit
+            || time < self.hangup_until
     }
 
     /// False for a registration.
@@ -168,8 +178,9 @@ impl Shutdown {
                 && (!self.has_lock() || now >= self.limits.kill);
             Some(if is_futile { Action::Finish } else { Action::Kill })
         } else if is_settled {
-            let is_first = !std::mem::replace(&mut self.is_rest_terminated, true);
-            is_first.then_some(Action::TerminateRest)
+            let patience = self.time_to_stop() / 2;
+            let is_patient = self.exit.is_some_and(|(_, time)| now < time + patience.min(PATIENCE));
+            Some(Action::TerminateRest { is_patient })
         } else {
             expires.then_some(Action::Terminate)
         }
@@ -181,9 +192,12 @@ impl Shutdown {
         let is_asked = self.has_term_or_int || self.is_expired || (is_signalled && self.has_lock());
         let is_unlimited = is_asked && remaining == Remaining::Group;
         if !is_unlimited || (is_signalled && !self.grace.is_zero()) {
-            let time = if self.grace.is_zero() { self.ttl } else { self.grace };
-            self.kill_at = self.kill_at.min(now + time);
+            self.kill_at = self.kill_at.min(now + self.time_to_stop());
         }
+    }
+
+    fn time_to_stop(&self) -> Duration {
+        if self.grace.is_zero() { self.ttl } else { self.grace }
     }
 
     /// When [`Self::decide`] must be called again, unless an event comes first.

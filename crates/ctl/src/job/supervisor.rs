@@ -62,6 +62,7 @@ async fn supervise(command: &[OsString]) -> Result<(), Failure> {
         shutdown: start.shutdown,
         next_listing: clock::now() + LIST_INTERVAL,
         reported_daemons: HashSet::new(),
+        has_terminal: false,
         code: None,
         explain_at: None,
     };
@@ -113,6 +114,7 @@ struct Supervised {
     /// When to look for daemons. Their adoption raises no event.
     next_listing: Duration,
     reported_daemons: HashSet<Pid>,
+    has_terminal: bool,
     code: Option<u8>,
     explain_at: Option<Duration>,
 }
@@ -130,6 +132,7 @@ impl Supervised {
                 }
             }
             Some(Request::AllTerminated) => self.members.mark_all_terminated(),
+            Some(Request::HasTerminal) => self.has_terminal = true,
             None => self.shutdown.handle(Event::Abandoned, now),
         }
     }
@@ -142,7 +145,7 @@ impl Supervised {
         self.reap();
         if let Some(all) = listing {
             self.next_listing = now + LIST_INTERVAL;
-            if self.code.is_none() && !self.shutdown.is_stopping(now) {
+            if self.shutdown.allows_daemons(now) {
                 self.members.exclude_daemons(&all);
             }
         }
@@ -157,8 +160,8 @@ impl Supervised {
         let all = rest.unwrap_or_else(|| self.members.list());
         match action {
             Action::Terminate => self.members.forward(Signal::TERM),
-            Action::TerminateRest => self.members.terminate_rest(&all),
-            Action::Kill => self.members.send_to_all(&all, Signal::KILL),
+            Action::TerminateRest { is_patient } => self.members.terminate_rest(&all, is_patient),
+            Action::Kill => self.members.kill(&all),
             Action::Finish => {
                 if self.shutdown.is_stopping(now) {
                     self.members.name_unstoppable(&all);
@@ -196,15 +199,15 @@ impl Supervised {
         let exit = match status.signal() {
             Some(it) if STOP_SIGNALS.map(Signal::as_raw).contains(&it) => Exit::StopSignal,
             Some(_) => Exit::Abnormal,
-            None if self.shutdown.is_stopping(now) => Exit::Normal,
+            // Ctrl-C then reaches neither us nor `mmapctl`.
+            None if self.has_terminal && !status.success() => Exit::Abnormal,
             None => {
                 let all = self.members.list();
-                if self.members.has_spared(&all) {
+                if self.shutdown.allows_daemons(now) {
                     self.members.exclude_daemons(&all);
-                    Exit::Abnormal
-                } else {
-                    Exit::Normal
                 }
+                // What we took for a reload may have been a hang-up.
+                if self.members.has_spared(&all) { Exit::Abnormal } else { Exit::Normal }
             }
         };
         self.shutdown.handle(Event::Exited(exit), now);

@@ -10,11 +10,17 @@ use rustix::process::{
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
+#[derive(Clone, Copy, PartialEq)]
+enum Suspension {
+    Prompt,
+    CtrlZ,
+}
+
 pub(super) struct Terminal {
     file: File,
     job: Pid,
-    /// The signal that has suspended the job, until we resume it.
-    suspension: Option<Signal>,
+    /// Why the job is suspended, until we resume it.
+    suspension: Option<Suspension>,
     is_lent: bool,
 }
 
@@ -24,23 +30,31 @@ impl Terminal {
         Some(Self { file: File::open("/dev/tty").ok()?, job, suspension: None, is_lent: false })
     }
 
-    pub(super) fn handle_suspension(&mut self, signal: Signal) {
-        if signal == Signal::TTIN || signal == Signal::TTOU {
-            self.suspension = Some(signal);
-            self.resume_job();
-        } else if signal == Signal::TSTP && self.take_back() {
-            // Ctrl-Z has reached only the job, but the shell waits for us.
-            self.suspension = Some(signal);
+    pub(super) fn is_lent(&self) -> bool {
+        self.is_lent
+    }
+
+    pub(super) fn lend_soon(&mut self) {
+        self.suspension = Some(Suspension::Prompt);
+        self.resume_job();
+    }
+
+    /// If Ctrl-Z has reached only the job, the shell still waits for us.
+    pub(super) fn pass_on_ctrl_z(&mut self) {
+        if self.take_back() {
+            self.suspension = Some(Suspension::CtrlZ);
             let _ = kill_current_process_group(Signal::TSTP);
         }
     }
 
     /// A job that needs the terminal stays suspended until this process is in the foreground.
     pub(super) fn resume_job(&mut self) {
-        let Some(signal) = self.suspension else { return };
-        if tcgetpgrp(&self.file) == Ok(getpgrp()) && self.set_foreground(self.job) {
+        let Some(suspension) = self.suspension else { return };
+        if tcgetpgrp(&self.file).is_ok_and(|it| it == getpgrp() || it == self.job)
+            && self.set_foreground(self.job)
+        {
             self.is_lent = true;
-        } else if signal != Signal::TSTP {
+        } else if suspension == Suspension::Prompt {
             return;
         }
         self.suspension = None;

@@ -7,6 +7,7 @@ const GRACE: Duration = Duration::from_secs(4);
 const LEASE_END: Duration = Duration::from_secs(40);
 const LOCK: Limits = Limits { terminate: Duration::from_secs(36), kill: LEASE_END };
 const EVICTED: Limits = Limits { terminate: Duration::ZERO, kill: Duration::ZERO };
+const TERMINATE_REST: Action = Action::TerminateRest { is_patient: true };
 
 /// Applies an event every two seconds to a job whose processes ignore all signals. Returns the first
 /// action of each kind, with its time.
@@ -26,7 +27,7 @@ fn run(
         }
         if let Some(action) = shutdown.decide(remaining, now) {
             let is_repeated = actions.iter().any(|(it, _)| *it == action);
-            assert!(!is_repeated || action == Action::Kill, "{action:?} twice");
+            assert!(!is_repeated || action != Action::Terminate, "the command gets SIGTERM twice");
             actions.extend((!is_repeated).then_some((action, now)));
             if action == Action::Finish {
                 break;
@@ -82,8 +83,7 @@ fn check(limits: Limits, grace: Duration, events: &[Event], remaining: Remaining
             "background processes stay: {case}"
         );
     } else {
-        let first_signal =
-            time(Action::TerminateRest).or(time(Action::Kill)).or(time(Action::Finish));
+        let first_signal = time(TERMINATE_REST).or(time(Action::Kill)).or(time(Action::Finish));
         assert!(first_signal.is_some_and(|it| it <= exit_time + SETTLE), "{case}");
         let end = time(Action::Kill).or(time(Action::Finish)).unwrap_or(Duration::MAX);
         assert!(!has_lock || end <= LEASE_END, "it outlives its lease: {case}");
@@ -140,5 +140,7 @@ fn a_signal_that_arrives_just_after_the_exit_stops_the_job() {
     shutdown.handle(Event::Exited(Exit::Normal), SECOND);
     assert_eq!(shutdown.decide(Remaining::Others, SECOND), None);
     shutdown.handle(Event::Signal(Signal::INT), SECOND + POLL);
-    assert_eq!(shutdown.decide(Remaining::Others, SECOND + SETTLE), Some(Action::TerminateRest));
+    assert_eq!(shutdown.decide(Remaining::Others, SECOND + SETTLE), Some(TERMINATE_REST));
+    let later = shutdown.decide(Remaining::Others, SECOND + PATIENCE);
+    assert_eq!(later, Some(Action::TerminateRest { is_patient: false }));
 }
