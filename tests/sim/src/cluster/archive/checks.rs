@@ -38,8 +38,8 @@ impl Sim {
     ///
     /// The status may still count on what its last check could not know:
     /// - an object that disappeared, or whose upload was acknowledged, after the check began;
-    /// - in a large archive, a segment before the newest full backup that disappeared within
-    ///   [`CHECKS_PER_LISTING`] checks before that;
+    /// - in a large archive, a segment before the newest full backup that disappeared, or that a copy
+    ///   stored, within [`CHECKS_PER_LISTING`] checks before that;
     /// - a corrupt object, unless a status has named it before the check began. `settle.rs` checks
     ///   that all corruption is found in the end.
     ///
@@ -64,15 +64,21 @@ impl Sim {
         }
         self.count(if seen.has_records { "checked statuses" } else { "statuses in held upgrades" });
         self.archive.volume(url, mount);
-        let foreign = self.foreign_points(machine, url, began);
-        let is_excused = |copy: &ClusterCopy| copy.has_lost_claim && !foreign.is_empty();
+        let has_foreign = !self.foreign_points(machine, url, |_| began).is_empty();
+        let is_excused = |copy: &ClusterCopy| copy.has_lost_claim && has_foreign;
         if self.archive.copy.as_ref().is_some_and(is_excused) {
             return;
         }
+        let foreign = self.foreign_points(machine, url, self.listing_time(machine, url, began));
         let points = self.trusted_points(machine, url, began);
         for range in status.ranges.iter().map(|it| it.from_revision..=it.to_revision) {
             if foreign.iter().any(|it| it.start().max(range.start()) <= it.end().min(range.end())) {
-                let why = format!("reports {range:?} at {url}, with another cluster's {foreign:?}");
+                let objects = self.archive.volume(url, mount).existing();
+                let objects: Vec<_> = objects.map(|(name, it)| (name, it.stored_us)).collect();
+                let why = format!(
+                    "reports {range:?} at {url}, with another cluster's {foreign:?}; its listing began \
+                     at {began} us, and these objects exist: {objects:?}"
+                );
                 return self.violate(machine, &why);
             }
             if !points.contains(range.clone()) {
@@ -82,19 +88,30 @@ impl Sim {
         }
     }
 
-    /// The points that a machine may report after a check that `began` at this time.
-    fn trusted_points(&self, machine: usize, url: &str, began: u64) -> Points {
+    /// The earliest time at which an object was last listed, after a check that `began` at this time.
+    fn listing_time(
+        &self,
+        machine: usize,
+        url: &str,
+        began: u64,
+    ) -> impl Fn(&Object) -> u64 + Copy {
         let timing = self.archive_plan().timing;
-        let mount = self.archive.machines[machine].mount;
-        let volume = &self.archive.volumes[&(url.to_owned(), mount)];
+        let volume = &self.archive.volumes[&(url.to_owned(), self.archive.machines[machine].mount)];
         let is_large = volume.objects.len() > timing.listed_segments;
         let unlisted_before = if is_large { newest_full(volume) } else { 0 };
         let listed_whole = began.saturating_sub(CHECKS_PER_LISTING * timing.check() * 1000);
+        move |object| match object.content {
+            Content::Segment { last, .. } if last < unlisted_before => listed_whole,
+            _ => began,
+        }
+    }
+
+    /// The points that a machine may report after a check that `began` at this time.
+    fn trusted_points(&self, machine: usize, url: &str, began: u64) -> Points {
+        let mount = self.archive.machines[machine].mount;
+        let listing_time = self.listing_time(machine, url, began);
         let is_trusted = move |object: &Object, is_mounted: bool| {
-            let listed = match object.content {
-                Content::Segment { last, .. } if last < unlisted_before => listed_whole,
-                _ => began,
-            };
+            let listed = listing_time(object);
             let is_known = machine != COPY && is_before(object.reported_us, began);
             object.acknowledged_us >= Some(listed)
                 || (is_mounted && !is_before(object.removed_us, listed) && !is_known)
@@ -106,13 +123,18 @@ impl Sim {
         Points::of(trusted, self.archive.history_of(machine))
     }
 
-    /// The points for which a restore could take the other cluster's objects from before `began`.
-    fn foreign_points(&self, machine: usize, url: &str, began: u64) -> Vec<RangeInclusive<u64>> {
+    /// The points for which a restore could take the other cluster's objects from before `time`.
+    fn foreign_points(
+        &self,
+        machine: usize,
+        url: &str,
+        time: impl Fn(&Object) -> u64,
+    ) -> Vec<RangeInclusive<u64>> {
         let Some(copy) = &self.archive.copy else { return Vec::new() };
         let volume = &self.archive.volumes[&(url.to_owned(), self.archive.machines[machine].mount)];
         let objects = volume.existing().map(|(_, object)| object);
         let listed =
-            objects.filter(|it| it.stored_us < began && !matches!(it.content, Content::Part(_)));
+            objects.filter(|it| it.stored_us < time(it) && !matches!(it.content, Content::Part(_)));
         listed
             .filter_map(|object| object.content.extent())
             .filter(|(range, chain)| !self.archive.history_of(machine).has(*range.end(), *chain))
