@@ -100,12 +100,13 @@ pub(super) fn read_pem_file(file: &Path) -> Result<Vec<u8>, Failure> {
     Ok(pem)
 }
 
-/// Prints the client's messages about its files and registrations. Commands report the rest.
+/// Prints the client's messages about its files, registrations and long retries. Commands report the rest.
 struct ClientLogger;
 
 impl log::Log for ClientLogger {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
-        matches!(metadata.target(), "mmapd_client::reload" | "mmapd_client::registration")
+        let module = metadata.target().strip_prefix("mmapd_client::");
+        matches!(module, Some("reload" | "registration" | "retries"))
     }
 
     fn log(&self, record: &log::Record<'_>) {
