@@ -45,6 +45,18 @@ fn the_check_finds_conflicting_ports_and_too_few_open_files() {
 }
 
 #[test]
+fn the_check_warns_of_a_map_that_the_store_can_outgrow() {
+    let dir = tempfile::tempdir().unwrap();
+    let sizes = [("MMAPD_STORAGE__QUOTA", "2GiB"), ("MMAPD_STORAGE__HISTORY_BYTES", "1GiB")];
+    for (map_max, warns) in [("4GiB", true), ("5GiB", false)] {
+        let settings = [sizes[0], sizes[1], ("MMAPD_STORAGE__MAP_MAX", map_max)];
+        let checked = output(dir.path(), &["--check-config"], &settings);
+        let said = String::from_utf8_lossy(&checked.stderr);
+        assert!(checked.status.success() && said.contains("at least 5GiB") == warns, "{said}");
+    }
+}
+
+#[test]
 fn the_check_compares_the_settings_with_the_data_of_a_running_node() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(dir.path(), &[]);

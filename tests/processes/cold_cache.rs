@@ -15,6 +15,7 @@ use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
+/// A reader's `MADV_WILLNEED` waits while the file `stuck` exists.
 /// A defragmentation's sync renames the file `hold` to `held`, and waits until that is removed.
 const SLOW_DISK: &str = r#"
 #include <stdio.h>
@@ -24,6 +25,7 @@ const SLOW_DISK: &str = r#"
 #include <unistd.h>
 int madvise(void *start, size_t len, int advice) {
     if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
+    while (advice == 3 && access("stuck", F_OK) == 0) usleep(20000);
     return syscall(SYS_madvise, start, len, advice);
 }
 int msync(void *start, size_t len, int flags) {
@@ -46,13 +48,29 @@ fn stop_with_checkpoint(node: &mut Node) {
 /// The disk is slow while the file `slow` exists.
 fn restart_on_slow_disk(node: &mut Node) {
     stop_with_checkpoint(node);
+    use_slow_disk(node);
+    node.start();
+}
+
+fn use_slow_disk(node: &mut Node) {
     fs::write(node.dir.join("slow.c"), SLOW_DISK).expect("a file");
     let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
     assert!(
         isolated("cc").args(arguments).current_dir(&node.dir).status().expect("cc runs").success()
     );
     node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
+}
+
+/// `None` if the test must be skipped, because files cannot leave the page cache.
+fn restart_cold(node: &mut Node) -> Option<()> {
+    stop_with_checkpoint(node);
+    let file = fs::File::options().write(true).open(node.dir.join("db.mmapd")).expect("a database");
+    // This is too large to be preloaded.
+    file.set_len(128 << 20).expect("it grows");
+    fadvise(&file, 0, None, Advice::DontNeed).expect("it is evicted");
     node.start();
+    let has_disk = io_counter(node, "read_bytes").filter(|bytes| *bytes > 0);
+    require("disk", has_disk.ok_or("the temporary directory is not on a disk".into())).map(drop)
 }
 
 /// Returns the last revision.
@@ -75,18 +93,8 @@ fn reads_overwrites_and_compactions_read_little_more_than_their_values() {
     let every_tenth = |first| (first..KEYS).step_by(10);
     write_values(node, 0..KEYS);
     let revision = write_values(node, every_tenth(0));
-    stop_with_checkpoint(node);
-    let file = fs::File::options().write(true).open(node.dir.join("db.mmapd")).unwrap();
-    // This is too large to be preloaded.
-    file.set_len(128 << 20).unwrap();
-    fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-    node.start();
+    let Some(()) = restart_cold(node) else { return };
     let node = &*node;
-    let has_disk = io_counter(node, "read_bytes").filter(|bytes| *bytes > 0);
-    if require("disk", has_disk.ok_or("the temporary directory is not on a disk".into())).is_none()
-    {
-        return;
-    }
 
     let assert_reads = |what: &str, by: &str, work: &dyn Fn()| {
         let misses = || metric(node.addr, &format!("mmapd_mmap_cache_misses_total{{by=\"{by}\"}}"));
@@ -122,6 +130,31 @@ fn reads_overwrites_and_compactions_read_little_more_than_their_values() {
         gateway(node.addr, "kv/compaction", json!({"revision": revision, "physical": true}))
             .unwrap();
     });
+}
+
+#[test]
+fn a_cached_read_passes_more_uncached_ones_than_there_are_readers() {
+    no_pauses();
+    let mut cluster = Cluster::start(1, "[limits]\nmemory = '160MiB'\n");
+    let node = &mut cluster.nodes[0];
+    write_values(node, 0..KEYS);
+    use_slow_disk(node);
+    let Some(()) = restart_cold(node) else { return };
+    let read_first = || assert_eq!(node.client().read("0000").unwrap().body.len(), VALUE);
+    read_first();
+
+    fs::write(node.dir.join("stuck"), "").unwrap();
+    let mut clients: Vec<Client> = (0..128).map(|_| node.client()).collect();
+    for (number, client) in (1..).zip(&mut clients) {
+        client.send("GET", &format!("/v1/keys/{:04}?timeout=60s", 4 * number), &[], b"").unwrap();
+    }
+    let misses = || metric(node.addr, "mmapd_mmap_cache_misses_total{by=\"read\"}");
+    wait("all readers are busy", || misses().filter(|count| *count > 64.0));
+    read_first();
+    fs::remove_file(node.dir.join("stuck")).unwrap();
+    for client in &mut clients {
+        assert_eq!(client.receive().unwrap().status, 200);
+    }
 }
 
 #[test]

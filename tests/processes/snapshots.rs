@@ -211,3 +211,22 @@ fn a_restarted_member_catches_up_from_a_log_that_is_longer_than_log_retain() {
         assert_eq!(snapshots, Some(0.0), "node {}", absent + 1);
     }
 }
+
+#[test]
+fn the_log_of_an_absent_member_fits_in_the_limit_of_open_files() {
+    let files = "[storage]\nsegment = '64KiB'\ncheckpoint_log = '256KiB'\nlog_retain = '10MiB'\n\
+                 [limits]\nconnections = 40\n";
+    let mut cluster = Cluster::new(3, files);
+    cluster.nodes.iter_mut().for_each(|node| node.limit_files("-n 604"));
+    cluster.start_all();
+    cluster.nodes[2].kill();
+    let mut client = cluster.nodes[cluster.leader_after(0).0].client();
+    // Each value takes a segment.
+    let value = "x".repeat(60_000);
+    for _ in 0..640 {
+        client.write("key", &value);
+    }
+    for node in &mut cluster.nodes[..2] {
+        assert!(node.exited().is_none(), "{}", node.log_tail());
+    }
+}
