@@ -34,6 +34,7 @@ mod keys;
 mod leases;
 mod lists;
 mod load;
+mod notice;
 mod past;
 mod plan;
 mod platform;

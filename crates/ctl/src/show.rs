@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
-use super::exit::program;
+pub use super::notice::{aside, text};
 use super::{Failure, Output};
 use api::show_duration;
 pub use api::units::approximate_size as size;
@@ -40,16 +40,6 @@ pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
             result.map_err(|error| Failure::other(format!("the output cannot be written: {error}")))
         }
     }
-}
-
-/// Prints a message to standard error. Errors are ignored.
-pub fn aside(text: &str) {
-    let _ = writeln!(io::stderr(), "{}: {text}", program());
-}
-
-/// Like [`aside`], for a caller that must not wait for a full pipe.
-pub(crate) fn aside_in_background(text: String) {
-    let _ = std::thread::Builder::new().spawn(move || aside(&text));
 }
 
 /// Prints one warning that names these keys, if there are any.
@@ -137,20 +127,6 @@ pub fn colour() -> bool {
     let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     io::stdout().is_terminal() && !set("NO_COLOR") && !dumb
-}
-
-/// Converts untrusted bytes to text without control characters, so that they cannot affect the
-/// terminal.
-pub fn text(bytes: &[u8]) -> String {
-    let mut safe = String::with_capacity(bytes.len());
-    for letter in String::from_utf8_lossy(bytes).chars() {
-        if letter.is_control() {
-            safe.extend(letter.escape_default());
-        } else {
-            safe.push(letter);
-        }
-    }
-    safe
 }
 
 /// Like [`text`], shortened for the cell of a table.

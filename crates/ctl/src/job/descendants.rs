@@ -10,7 +10,7 @@ use std::os::unix::fs::DirEntryExt;
 
 use rustix::process::{Pid, Signal, getpid};
 
-use crate::show;
+use crate::notice;
 use crate::signals::is_in_mask;
 
 /// The names of shells, without version numbers.
@@ -48,7 +48,7 @@ impl Process {
             session: id(session),
             is_zombie: state == "Z" && fields.get(17) == Some(&"1"),
             is_suspended: state == "T",
-            name: show::text(name.as_bytes()),
+            name: notice::text(name.as_bytes()),
         })
     }
 

@@ -13,7 +13,7 @@ use super::descendants::{Descendants, Process};
 use super::process::Target;
 use super::shutdown::Remaining;
 use super::sigterm::Sigterms;
-use crate::show;
+use crate::notice;
 use crate::signals::STOP_SIGNALS;
 
 const RELOAD_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
@@ -180,7 +180,7 @@ impl Members {
             processes.into_iter().filter(|it| is_unstoppable(it)).map(Process::to_string).collect();
         // One report is enough, although a job may start new processes all the time.
         if self.unstoppable.is_empty() && !names.is_empty() {
-            show::aside_in_background(format!(
+            notice::aside_in_background(format!(
                 "warning: no permission to signal {}",
                 names.join(", ")
             ));

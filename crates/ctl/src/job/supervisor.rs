@@ -19,7 +19,7 @@ use super::process::{self, Target, exit_code};
 use super::shutdown::{Action, Event, Exit, Remaining, Shutdown};
 use crate::exit::Failure;
 use crate::signals::{STOP_SIGNALS, Signals};
-use crate::{platform, show};
+use crate::{notice, platform};
 use client::clock;
 
 /// After this time, the user is told why the job is not over although its command has exited.
@@ -228,9 +228,9 @@ impl Supervised {
     fn explain_wait(&self, remaining: Remaining, rest: &[Process]) {
         if remaining == Remaining::Group {
             let group = self.target.pid;
-            show::aside_in_background(format!("waiting for the rest of process group {group}"));
+            notice::aside_in_background(format!("waiting for the rest of process group {group}"));
         } else if let Some(process) = rest.first() {
-            show::aside_in_background(format!("waiting for {process}"));
+            notice::aside_in_background(format!("waiting for {process}"));
         }
     }
 }
