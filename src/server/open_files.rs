@@ -13,9 +13,6 @@ use settings::{Config, Storage};
 const OTHER: u64 = 128;
 /// Log segments that are preallocated or not yet removed.
 const SPARE_SEGMENTS: u64 = 4;
-/// Members may always extend the log to this multiple of `storage.log_retain`, as the engine's
-/// `log_retention` decides.
-const RETAIN_TIMES: u64 = 4;
 /// Each segment is also a memory map, of which Linux allows 65,530 by default.
 const SEGMENTS_MAX: u64 = 16_384;
 /// A node that cannot have this many connections does not start.
@@ -29,17 +26,7 @@ const CONNECTIONS_MIN: u64 = 32;
 /// Too few connections would be left to serve clients.
 pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
     let files = raise_limit();
-    let retain = config.storage.log_retain;
-    let most = fit_log(files, config)?;
-    if config.storage.log_retain < retain {
-        tracing::warn!(
-            files,
-            wanted = retain,
-            bytes = config.storage.log_retain,
-            "storage.log_retain is lowered to what the limit of open files allows; raise that limit \
-             (`ulimit -Hn`, LimitNOFILE of systemd), or storage.segment"
-        );
-    }
+    let most = most_connections(files, config)?;
     let wanted = config.limits.connections;
     if u64::from(wanted) > most {
         config.limits.connections = u32::try_from(most).unwrap_or(wanted);
@@ -51,7 +38,7 @@ pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
              (`ulimit -Hn`, LimitNOFILE of systemd)"
         );
     }
-    config.storage.segments_max = spare_segments(files, config);
+    config.storage.extra_segments = spare_segments(files, config);
     Ok(())
 }
 
@@ -65,16 +52,7 @@ fn spare_segments(files: u64, config: &Config) -> u64 {
 /// Checks that the hard limit leaves enough connections.
 pub(super) fn check(config: &Config) -> Result<(), Fatal> {
     let files = most_open_files(getrlimit(Resource::Nofile));
-    fit_log(files.unwrap_or(u64::MAX), &mut config.clone()).map(drop)
-}
-
-/// Returns the most connections. If the longest log would leave too few, it is limited to the
-/// configured `storage.log_retain`, so that the node still starts.
-fn fit_log(files: u64, config: &mut Config) -> Result<u64, Fatal> {
-    most_connections(files, config).or_else(|_| {
-        config.storage.log_retain /= RETAIN_TIMES;
-        most_connections(files, config)
-    })
+    most_connections(files.unwrap_or(u64::MAX), config).map(drop)
 }
 
 fn most_connections(files: u64, config: &Config) -> Result<u64, Fatal> {
@@ -107,8 +85,7 @@ fn raise_limit() -> u64 {
 
 /// File descriptors that client connections may not use.
 fn reserved(storage: &Storage) -> u64 {
-    let log =
-        storage.checkpoint_log.saturating_add(storage.log_retain.saturating_mul(RETAIN_TIMES));
+    let log = storage.checkpoint_log.saturating_add(storage.log_retain);
     let segments = log.div_ceil(storage.segment) + SPARE_SEGMENTS;
     OTHER + u64::from(BEYOND_LIMIT) + segments
 }

@@ -44,8 +44,8 @@ fn small_map(storage: &Storage) -> Option<String> {
     let needed = storage.quota.saturating_mul(2).saturating_add(storage.history_bytes);
     (storage.map_max < needed).then(|| {
         format!(
-            "storage.map_max is below storage.history_bytes plus twice storage.quota, and the node \
-             exits if its database reaches it; raise it to at least {}",
+            "storage.map_max is below twice storage.quota plus storage.history_bytes, and the node \
+             exits if its database reaches it; raise it to {}",
             show_size(needed)
         )
     })

@@ -127,7 +127,7 @@ impl Alone {
             checkpoint_ticks: 40,
             active_ticks: 80,
             absent_ticks: 1_000,
-            log_max_bytes: 0,
+            log_max_bytes: 64 << 10,
             page_readers: 32,
             clock_step_us: 500_000,
             mark_ticks: 2,

@@ -197,9 +197,9 @@ pub struct Storage {
     /// disk space.
     #[serde(with = "units::size")]
     pub log_retain: u64,
-    /// How many log segments fit in the limit on open files. This is no setting.
+    /// How many log segments beyond `log_retain` fit in the limit on open files. This is no setting.
     #[serde(skip)]
-    pub segments_max: u64,
+    pub extra_segments: u64,
     /// Number of past changes to [retain](api.md#retention).
     ///
     /// They serve to resume watches and read old revisions. The leader's setting applies
@@ -1098,7 +1098,7 @@ impl Default for Storage {
             checkpoint_log: 128 << 20,
             checkpoint_interval: Duration::from_secs(30),
             log_retain: 64 << 20,
-            segments_max: 0,
+            extra_segments: 0,
             history: 100_000,
             history_bytes: 1 << 30,
             auto_compaction: true,

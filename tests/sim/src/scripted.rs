@@ -292,7 +292,7 @@ impl Lab {
             checkpoint_ticks: if tiny { 80 } else { u64::MAX >> 1 },
             active_ticks: 20,
             absent_ticks: 1_000,
-            log_max_bytes: 0,
+            log_max_bytes: 16 << 10,
             page_readers: 32,
             clock_step_us: 500_000,
             mark_ticks: 2,
@@ -554,11 +554,11 @@ impl Lab {
         }
     }
 
-    /// The same for nodes 1 to 3. Returns the packets from one to the other.
+    /// The same for nodes 1 to 3 and the sender. Returns the packets from one to the other.
     pub(crate) fn overhear(&mut self, ticks: u64, ends: (u64, u64)) -> Vec<(Channel, Vec<u8>)> {
         let mut heard = Vec::new();
         for _ in 0..ticks {
-            (1..=3).for_each(|id| self.tick(id, 1));
+            (1..=ends.0.max(3)).for_each(|id| self.tick(id, 1));
             while let Some(flight) = self.net.pop_front() {
                 if let Flight::Packet { way, bytes, .. } = &flight
                     && flight.ends() == ends

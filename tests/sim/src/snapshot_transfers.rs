@@ -131,7 +131,7 @@ fn the_log_keeps_what_a_slow_follower_lacks() {
         |_| Files::Tiny,
         1,
         |options| {
-            options.log_retain_bytes = 30 << 10;
+            (options.log_retain_bytes, options.log_max_bytes) = (30 << 10, 120 << 10);
         },
     );
     lab.no_entries.insert((1, 3));

@@ -43,8 +43,9 @@ impl<W> Core<W> {
         let can_catch_up = |matched: &Index| matched.0 == 0 || matched.next() >= self.log.first();
         let needed = recent.map(|(_, it)| it.matched).filter(can_catch_up).min()?;
         // A snapshot is cheaper than a log that is longer than the store.
-        let limit = self.db.live_bytes().min(options.log_max_bytes);
-        let limit = limit.max(options.log_retain_bytes.saturating_mul(RETAIN_TIMES));
+        let useful =
+            self.db.live_bytes().max(options.log_retain_bytes.saturating_mul(RETAIN_TIMES));
+        let limit = useful.min(options.log_max_bytes);
         (self.log.size_bytes() <= limit && self.log_leaves_disk_space()).then_some(needed)
     }
 

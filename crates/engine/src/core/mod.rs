@@ -124,7 +124,7 @@ pub struct CoreOptions {
     pub mark_ticks: u64,
     /// Bytes of log that are kept for slow followers although checkpoints cover them.
     pub log_retain_bytes: u64,
-    /// For members that lack entries, the log grows to the size of the store, but not beyond this.
+    /// Members that lack entries never extend the log beyond this, because each segment is an open file.
     pub log_max_bytes: u64,
     /// How many entries may have their pages read at the same time.
     pub page_readers: usize,

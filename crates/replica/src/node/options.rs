@@ -152,7 +152,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         log_max_bytes: if config.storage.log_retain == 0 {
             0
         } else {
-            config.storage.segments_max.saturating_mul(config.storage.segment)
+            let extra = config.storage.extra_segments.saturating_mul(config.storage.segment);
+            config.storage.log_retain.saturating_add(extra)
         },
         page_readers: PAGE_READERS,
         digest_entries: DIGEST_ENTRIES,

@@ -61,7 +61,11 @@ impl Sim {
             active_ticks: if self.plan.long_downs { 20 } else { 80 },
             // Some absent members must need a snapshot.
             absent_ticks: if self.plan.long_downs { 40 } else { 1_000 },
-            log_max_bytes: if self.plan.seed.is_multiple_of(3) { u64::MAX } else { 0 },
+            log_max_bytes: if self.plan.seed.is_multiple_of(3) {
+                u64::MAX
+            } else {
+                self.plan.retain_bytes.saturating_mul(4)
+            },
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: self.plan.retain_bytes,
