@@ -3,6 +3,7 @@
 use engine::{Answer, Event, MemberChange, MembershipError, Refusal};
 use raft::types::NodeId;
 use store::StoreError;
+use testing::SimDisk;
 
 use super::scripted::{Files, Lab, url};
 
@@ -36,6 +37,35 @@ fn a_follower_that_lacks_entries_answers_where_the_leader_is_now() {
     for at in all {
         assert_eq!(stored(&lab, at, 1), third);
     }
+}
+
+#[test]
+fn a_leader_finds_a_learner_that_moved_before_the_leader_knew_it() {
+    let voters = [1, 2, 3];
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.no_entries.insert((1, 2));
+    let incarnation = Some(lab.lives[&4]);
+    lab.change(1, MemberChange::Add { id: NodeId(4), url: url(4), incarnation, promote: false });
+    lab.go_on(&voters, 4);
+    lab.joined.insert(4, lab.raft(1).membership().clone());
+    lab.down.insert(4, SimDisk::new(4));
+    lab.start(4);
+    lab.go_on(&[1, 2, 3, 4], 20);
+
+    lab.cut.extend(voters.map(|id| (id, 4)));
+    announce(&mut lab, 4, 4, &url(14));
+    announce(&mut lab, 2, 4, &url(14));
+    lab.no_entries.clear();
+    lab.go_on(&voters, 100);
+    lab.cut(1, &[2, 3]);
+    lab.elect(2, &[3]);
+    lab.go_on(&[2, 3], 10);
+    assert_eq!(stored(&lab, 2, 4), url(4), "the stream began too early");
+
+    assert!(lab.overhear(200, (4, 2)).len() > 1, "the learner keeps opening streams");
+    announce(&mut lab, 2, 4, &url(14));
+    lab.go_on(&[2, 3], 10);
+    assert_eq!(stored(&lab, 3, 4), url(14));
 }
 
 /// Another folder runs under the name of the member, as after a copy of its machine.

@@ -500,8 +500,8 @@ struct SimNode {
     joined: Option<Membership>,
     /// The address at which it listens, of those that it may have.
     place: u64,
-    /// In which life it was met by whom, at which address.
-    met: BTreeMap<NodeId, (u64, u64)>,
+    /// The current stream of each peer: that peer's lifetime, and the period of `STREAM_US`.
+    streams: BTreeMap<NodeId, (u64, u64)>,
     processes: engine::ProcessTable,
     /// Where its process reaches others, and which configuration it saw last.
     urls: BTreeMap<NodeId, String>,
@@ -630,7 +630,7 @@ impl Sim {
                     has_files: false,
                     joined: None,
                     place: 0,
-                    met: BTreeMap::new(),
+                    streams: BTreeMap::new(),
                     processes: engine::ProcessTable::default(),
                     urls: BTreeMap::new(),
                     config: None,

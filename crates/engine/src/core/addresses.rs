@@ -6,6 +6,9 @@
 //! announced address always wins, because a lagging follower replays configurations that contain
 //! the leader's old addresses.
 //!
+//! A lagging node may not list the member yet, or may take a replayed address for an operator's. The
+//! next announcement corrects that, because streams are short-lived.
+//!
 //! Another incarnation of a member is believed only once it leads, or campaigns with a newer log. It
 //! has then replaced the member while this node was away, and may need this node's vote.
 //!

@@ -4,6 +4,7 @@ use store::log::frame;
 
 use super::*;
 use crate::scripted::STEPS_MAX;
+use engine::Channel;
 use raft::types::ClusterId;
 
 /// How much of a turn is taken.
@@ -23,6 +24,9 @@ impl engine::StepTimer for ColdCache {
         self.0.below(32) == 0
     }
 }
+
+/// A node ends its streams after a while, as in `replica/src/peers/lane.rs`.
+const STREAM_US: u64 = 2_000_000;
 
 impl Sim {
     pub(super) fn open_options(&self, node: usize) -> OpenOptions {
@@ -150,7 +154,7 @@ impl Sim {
         it.durable = parts.raft.durable().0;
         it.urls = parts.raft.membership().addresses.clone();
         it.config = None;
-        it.met.clear();
+        it.streams.clear();
         it.processes = engine::ProcessTable::default();
         let mut core = Core::new(parts, core_options);
         // After a restart, the cache is cold.
@@ -365,7 +369,7 @@ impl Sim {
             self.later(took, Happening::Pages { node, lifetime, job });
         }
         for transfer in work.snapshots {
-            let Some(to) = self.reached(node, transfer.to) else {
+            let Some(to) = self.reached(node, transfer.to, Channel::Bulk) else {
                 let to = transfer.to;
                 let what = Happening::SnapshotSent { node, lifetime, to, installed: None };
                 self.later(1_000, what);
@@ -409,7 +413,7 @@ impl Sim {
     }
 
     pub(super) fn send(&mut self, from: usize, packet: Outgoing) {
-        let Some(to) = self.reached(from, packet.to) else { return };
+        let Some(to) = self.reached(from, packet.to, packet.channel) else { return };
         let faults = self.plan.faults.clone();
         if self.cut[from][to] || (self.chaos && self.rng.below(1000) < faults.loss) {
             return;
@@ -422,7 +426,7 @@ impl Sim {
         for _ in 0..copies {
             let extra = if self.chaos { faults.delay_us } else { 500 };
             // Rival candidates in one term need requests that take their time.
-            let vote = packet.channel == engine::Channel::Vote && self.chaos;
+            let vote = packet.channel == Channel::Vote && self.chaos;
             let extra = if vote { extra.max(15_000) } else { extra };
             let delay = 100 + self.rng.below(extra);
             self.later(
@@ -433,12 +437,12 @@ impl Sim {
     }
 
     /// Who listens where this node believes `to` to be. Where nobody does, it tries the address in
-    /// its settings now and then, which an operator has corrected.
-    pub(super) fn reached(&mut self, node: usize, to: NodeId) -> Option<usize> {
+    /// its settings, which an operator has corrected: for each vote, and now and then for a stream.
+    pub(super) fn reached(&mut self, node: usize, to: NodeId, channel: Channel) -> Option<usize> {
         let url = self.nodes[node].urls.get(&to)?;
         let place = members::place_of(url);
         let is_there = !self.plan.moves || *url == self.address(to);
-        (is_there || self.rng.below(4) == 0).then_some(place)
+        (is_there || channel == Channel::Vote || self.rng.below(4) == 0).then_some(place)
     }
 
     /// With each stream, and with each message of an election, a node says where it is.
@@ -446,7 +450,7 @@ impl Sim {
         let from = packet.from;
         let there = self.address(from);
         let sender = &self.nodes[members::place_of(&there)];
-        let now = (sender.lifetime, sender.place);
+        let stream = (sender.lifetime, self.now / STREAM_US);
         let votes = match &packet.content {
             wire::Content::Protocol(envelope) => matches!(
                 envelope.message,
@@ -454,10 +458,10 @@ impl Sim {
             ),
             wire::Content::Maintenance(_) => false,
         };
-        if !self.plan.moves || (!votes && self.nodes[node].met.get(&from) == Some(&now)) {
+        if !self.plan.moves || (!votes && self.nodes[node].streams.get(&from) == Some(&stream)) {
             return Ok(());
         }
-        self.nodes[node].met.insert(from, now);
+        self.nodes[node].streams.insert(from, stream);
         self.event(node, Event::Located(from, packet.incarnation, there))
     }
 

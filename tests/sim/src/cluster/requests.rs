@@ -361,7 +361,10 @@ impl Sim {
         let payload = write.payload().clone();
         let timeout_us = call.deadline_us.saturating_sub(self.now);
         let ticket = self.park_write(call, write, Until::Reply(leader));
-        match self.reached(from, leader).filter(|to| self.nodes[*to].core.is_some()) {
+        match self
+            .reached(from, leader, engine::Channel::Bulk)
+            .filter(|to| self.nodes[*to].core.is_some())
+        {
             Some(to) if self.travels(from, to) => {
                 self.send_call(to, CallEvent::Forwarded { from, ticket, payload, timeout_us });
             }
