@@ -126,3 +126,23 @@ fn an_unbound_jwt_is_identified_and_the_query_of_a_keys_url_is_not_logged() {
     });
     assert!(!texts.concat().contains("hunter2"), "{texts:?}");
 }
+
+#[test]
+fn allowed_and_denied_requests_name_their_author() {
+    let cluster = guarded(1, "");
+    let mut log = Audited { node: &cluster.nodes[0], count: 0 };
+    let role = json!({"rights": [{"verbs": ["write"], "prefix": "shop/"}]});
+    let mut binding = jwt::binding("job", "shop");
+    binding["author_claim"] = "/name".into();
+    log.send("admin", "PUT /v1/auth/roles/shop", role, &[]);
+    log.send("admin", "PUT /v1/auth/issuers/ci", jwt::fixed_issuer(), &[]);
+    assert_eq!(
+        log.send("admin", "PUT /v1/auth/bindings/team", binding, &["author"]),
+        json!([null])
+    );
+    let token = jwt::token(json!({"name": "ann"}));
+    for (request, allowed) in [("PUT /v1/keys/shop/a", true), ("PUT /v1/keys/bank/a", false)] {
+        let line = log.send(&token, request, json!(1), &["caller", "author", "allowed"]);
+        assert_eq!(line, json!(["team", "team (ann)", allowed]));
+    }
+}

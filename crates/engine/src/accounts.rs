@@ -60,8 +60,13 @@ impl AccountsMirror {
         if self.published.is_withheld() {
             return Ok(());
         }
-        let is_additive = view.rules() >= rules::ADDITIVE_GRANTS;
-        let jwt_rules = if is_additive { JwtRules::Additive } else { JwtRules::Exclusive };
+        let jwt_rules = if view.rules() >= rules::BOUND_ISSUER {
+            JwtRules::BoundIssuer
+        } else if view.rules() >= rules::ADDITIVE_GRANTS {
+            JwtRules::Additive
+        } else {
+            JwtRules::Exclusive
+        };
         if (view.catalog_version(Table::Accounts)?, jwt_rules) != *version {
             let table = view.catalog(Table::Accounts)?;
             let accounts = Accounts::decode(&table.rows).unwrap_or_else(|| {

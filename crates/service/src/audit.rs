@@ -312,6 +312,7 @@ pub(super) fn jwt_login(
         Ok(caller) => audit_record.audit.write(&Line {
             object: Some(Kind::Binding.describe(caller.name())),
             sub: caller.subject().map(Into::into),
+            author: caller.author().map(Into::into),
             allowed: true,
             outcome: Some("done"),
             ..line

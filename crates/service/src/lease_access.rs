@@ -10,7 +10,10 @@
 //! The state machine hides a lease from other owners. etcd's users share one owner, and are kept
 //! apart by etcd's rule instead: using a lease needs permission on everything attached to it.
 //!
-//! That check precedes the write. Keys that are attached in between are not checked: their writer
+//! People with different permissions share an owner through their JWTs' primary binding. So a JWT's
+//! caller needs `lock` on a lease's locks to end it.
+//!
+//! These checks precede the write. Keys that are attached in between are not checked: their writer
 //! accepted that the lease deletes them.
 
 use std::time::Duration;
@@ -65,7 +68,7 @@ pub(super) fn scope(context: &RequestContext) -> Option<Bytes> {
 /// Whether the caller's current accounts require [`check_write`] for this request.
 pub(super) fn needs_check(context: &RequestContext, request: &Request) -> bool {
     if matches!(request.command, Command::Revoke { .. } | Command::Unlock { .. })
-        && !context.has(&Permission::all(Verb::Write))
+        && (!context.has(&Permission::all(Verb::Write)) || is_limited_by_locks(context))
     {
         return true;
     }
@@ -73,7 +76,13 @@ pub(super) fn needs_check(context: &RequestContext, request: &Request) -> bool {
         && !request.command.named_leases().is_empty()
 }
 
-/// Checks on a linearizable view that the caller may delete the keys of a lease that the write
+/// Whether a lease's locks can keep the caller from ending it.
+fn is_limited_by_locks(context: &RequestContext) -> bool {
+    matches!(context.origin.caller, Caller::Jwt(_))
+        && ![Verb::Operate, Verb::Lock].into_iter().any(|verb| context.has(&Permission::all(verb)))
+}
+
+/// Checks on a linearizable view that the caller may remove the keys and locks of a lease that the write
 /// ends, and applies etcd's rule to the leases that it names. Subtracts its time from `timeout`.
 pub(super) async fn check_write(
     context: &RequestContext,
@@ -87,7 +96,12 @@ pub(super) async fn check_write(
     named.sort_unstable();
     named.dedup();
     check_in(context, view, until, move |attached| {
-        ended.map_or(Ok(()), |id| attached.check(id, Verb::Write))?;
+        if let Some(id) = ended {
+            attached.check(id, Verb::Write)?;
+            if is_limited_by_locks(attached.context) {
+                attached.check(id, Verb::Lock)?;
+            }
+        }
         named.into_iter().try_for_each(|id| attached.check_etcd_rule(id, Verb::Write))
     })
     .await?;

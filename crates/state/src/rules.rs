@@ -21,7 +21,7 @@
 //! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases; a CA rotation replaces the members' keys; tokens with client certificates; cluster settings; the archive's record; backups without the history; lookups in the history cost no steps; requests, events and deferred deletions name their caller; removed node IDs are recorded; allowances for leases and locks; replies to forwarded commands report their steps; the store's compact layout; renewals have no credit |
 //! | 8 | 0.5.0 | cluster events, which entries carry and the catalog stores (`events.rs`); the accounts store the requirement to authenticate, rotated secrets, JWT issuers and bindings |
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
-//! | 10 | 0.7.0 | the roster stores who vouched for each member's key |
+//! | 10 | 0.7.0 | the roster stores who vouched for each member's key; a JWT belongs to the oldest issuer that has a binding for it |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -109,6 +109,8 @@ pub const ADDITIVE_GRANTS: Rules = Rules(9);
 pub const OPERATOR_RETRIES: Rules = Rules(9);
 /// The roster stores endorsements of the members' keys. Older nodes would drop them when they rewrite it.
 pub const ENDORSEMENTS: Rules = Rules(10);
+/// A JWT passes over issuers that have no binding for it. Older nodes would reject such a token.
+pub const BOUND_ISSUER: Rules = Rules(10);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

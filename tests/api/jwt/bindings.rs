@@ -156,7 +156,7 @@ fn an_author_is_shown_with_the_binding_and_is_bounded() {
         (json!("admin"), "deploy (admin)".into()),
         (json!("a\n\u{202e}b"), "deploy (a??b)".into()),
         (json!("\u{e9}".repeat(999)), format!("deploy ({}...)", "\u{e9}".repeat(60))),
-        (Value::Null, "deploy".into()),
+        (Value::Null, "deploy (job)".into()),
     ] {
         Caller(&server, token(json!({"email": email}))).ok("PUT /v1/keys/app/a", json!(1));
         let history = admin.ok("GET /v1/history/app/a?limit=1", Value::Null).to_string();
@@ -176,7 +176,56 @@ fn an_overridden_owner_and_a_missing_tenant_cause_warnings() {
     admin.ok(line, github);
     let both = warnings(json!({"/environment": "production"})).to_string();
     assert!(both.contains("/repository_id") && both.contains("older binding"), "{both}");
+    assert!(both.contains("shares leases and quotas"), "{both}");
     assert!(health().contains("binding-too-broad"));
     assert_eq!(warnings(json!({"/sub": "other"})), Value::Null);
     assert!(!health().contains("binding-too-broad"));
+}
+
+#[test]
+fn revoking_the_lease_of_a_shared_owner_needs_lock_on_its_locks() {
+    let server = Server::start(Config::default());
+    let admin = with_binding(&server);
+    for (name, verbs) in [("ops", ["lock"]), ("writers", ["write"]), ("operators", ["operate"])] {
+        admin.ok(&format!("PUT /v1/auth/roles/{name}"), json!({"rights": [{"verbs": verbs}]}));
+        let group = json!({"issuer": "ci", "claims": {"/groups": name}, "roles": [name]});
+        admin.ok(&format!("PUT /v1/auth/bindings/{name}"), group);
+    }
+    let member = |group: &str| Caller(&server, token(json!({"groups": [group]})));
+    let account = json!({"name": "script", "roles": ["app"], "owner": "deploy"});
+    for (caller, lock, status) in [
+        (member("none"), "prod/a", 403),
+        (member("writers"), "prod/b", 403),
+        (member("none"), "app/a", 200),
+        (member("ops"), "prod/c", 200),
+        (member("operators"), "prod/d", 200),
+        (admin.with(&admin.ok("POST /v1/auth/tokens", account)), "prod/e", 200),
+    ] {
+        for api in ["rest", "etcd"] {
+            let acquire = format!("POST /v1/locks/{lock}/{api}");
+            let lease = member("ops").ok(&acquire, json!({"ttl": "1h"}))["lease"].take();
+            let (got, response) = match api {
+                "rest" => caller.send(&format!("DELETE /v1/leases/{lease}"), &Value::Null),
+                _ => caller.send("POST /v3/lease/revoke", &json!({"ID": lease})),
+            };
+            assert!(got == status && !response.to_string().contains(lock), "{acquire}: {response}");
+            assert_eq!(admin.status(&format!("GET /v1/leases/{lease}")) == 200, status == 403);
+        }
+    }
+}
+
+#[test]
+fn the_largest_plan_is_checked_and_a_larger_one_is_rejected_before_its_steps() {
+    let server = Server::start(Config::default());
+    let admin = with_binding(&server);
+    let plan = |count: u32| {
+        let names = (0..count).map(|number| format!("b{number}"));
+        json!({"bindings": names.map(|name| (name.clone(), binding(&name, "app"))).collect::<Value>()})
+    };
+    let preview = admin.ok("POST /v1/auth/check", plan(9_996));
+    assert_eq!(preview["changes"].as_array().unwrap().len(), 9_996);
+    let mut oversized = plan(10_001);
+    oversized["delete_bindings"] = json!(["missing"]);
+    let (status, problem) = admin.send("POST /v1/auth/check", &oversized);
+    assert!(status == 400 && problem.to_string().contains("limit is 10000"), "{problem}");
 }

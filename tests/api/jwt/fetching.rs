@@ -7,9 +7,9 @@ use settings::Config;
 use testing::jwt::SIGNERS;
 
 use super::{assert_accepted, assert_rejected, list_keys, with_binding};
-use crate::accounts::Caller;
+use crate::accounts::{Caller, watch};
 use crate::support::http::Server;
-use crate::support::jwt::{DISCOVERY, Issuer, key_set};
+use crate::support::jwt::{DISCOVERY, Issuer, binding, key_set};
 use crate::support::process::wait;
 
 /// Sets the issuer, which fetches its keys, and waits until the listing contains `expected`.
@@ -118,4 +118,33 @@ fn a_newer_issuer_of_the_same_provider_does_not_take_over_a_rotated_key() {
     admin.ok("PUT /v1/auth/issuers/a", spec);
     let token = issuer.token(SIGNERS[1]);
     assert_eq!(wait("a fetch", || Some(list_keys(&server, &token).0).filter(|it| *it != 429)), 200);
+}
+
+#[test]
+fn a_renamed_issuer_keeps_its_streams_and_follows_rotated_keys() {
+    let server = Server::start(Config::default());
+    let (admin, issuer) = (with_binding(&server), Issuer::start());
+    fetch(&admin, &issuer, "key-1");
+    let mut watch = watch(&server, &issuer.token(SIGNERS[0]));
+    wait("its keys", || {
+        (admin.ok("PUT /v1/auth/issuers/sso", issuer.spec())["key_ids"] != json!([])).then_some(())
+    });
+    let mut moved = binding("job", "app");
+    moved["issuer"] = "sso".into();
+    admin.ok("PUT /v1/auth/bindings/deploy", moved);
+    assert_accepted(&server, &issuer.token(SIGNERS[0]));
+    admin.ok("PUT /v1/keys/app/later", json!(1));
+    watch.chunks_until("later");
+
+    let final_status = |signer| {
+        let token = issuer.token(signer);
+        wait("a fetch", || Some(list_keys(&server, &token).0).filter(|it| *it != 429))
+    };
+    // The old name stores this key first, and neither has the next one.
+    issuer.publish(&SIGNERS[1..2]);
+    fetch(&admin, &issuer, "key-2");
+    assert_eq!(final_status(SIGNERS[1]), 200);
+    assert!(watch.rest_of_chunks().contains("event: denied"));
+    issuer.publish(&SIGNERS[2..]);
+    assert_eq!(final_status(SIGNERS[2]), 200);
 }

@@ -1,5 +1,5 @@
-//! Adds random issuers and bindings, with an upgrade in between. No token loses anything, and each has
-//! exactly the roles of its bindings.
+//! Adds random issuers and bindings, with upgrades in between. Each token has exactly the roles of its
+//! bindings, and loses nothing unless an older issuer gets a binding for it.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +41,8 @@ struct Holder {
     jwt: Jwt,
     /// From the previous step, as a stream would keep it.
     earlier: Option<(Caller, Access)>,
+    /// In that step, no older issuer verified the token.
+    has_oldest_issuer: bool,
 }
 
 impl Holder {
@@ -56,6 +58,7 @@ impl Holder {
             jwt: Jwt::parse(&signer.token(&claims), 0).expect("a JWT"),
             claims,
             earlier: None,
+            has_oldest_issuer: false,
         }
     }
 
@@ -117,46 +120,61 @@ impl Model {
         self.accounts = Accounts::decode(&accounts.encode::<Vec<u8>>()).expect("valid rows");
     }
 
-    fn roles_of(&self, holder: &Holder) -> BTreeSet<String> {
-        let issuer = self.issuers.iter().find(|(name, signer)| {
+    /// The holder's issuer and its roles there.
+    fn grant_of(&self, holder: &Holder, rules: JwtRules) -> Option<(String, BTreeSet<String>)> {
+        let verifying = self.issuers.iter().filter(|(name, signer)| {
             let Issuer { iss, audience, .. } = &self.accounts.issuers[name];
             *signer == holder.signer && holder.has("/iss", iss) && holder.has("/aud", audience)
         });
-        let matching = self.accounts.bindings.values().filter(|it| {
-            issuer.is_some_and(|(name, _)| *name == it.issuer)
-                && it.claims.iter().all(|(pointer, value)| holder.has(pointer, value))
+        let mut grants = verifying.map(|(name, _)| {
+            let matching = self.accounts.bindings.values().filter(|it| {
+                *name == it.issuer
+                    && it.claims.iter().all(|(pointer, value)| holder.has(pointer, value))
+            });
+            (name.clone(), matching.flat_map(|it| it.roles.clone()).collect::<BTreeSet<_>>())
         });
-        matching.flat_map(|it| it.roles.clone()).collect()
+        grants.find(|(_, roles)| rules < JwtRules::BoundIssuer || !roles.is_empty())
     }
 }
 
 #[test]
 fn new_bindings_and_issuers_take_nothing_away() {
-    let mut combined = 0;
+    let (mut combined, mut passed_over) = (0, 0);
     for seed in 0..60 {
         let (mut rng, mut model) = (Rng::new(seed), Model::default());
         let mut holders: Vec<_> = (0..8).map(|_| Holder::random(&mut rng)).collect();
         let (shared, upgrade_at) = (SharedAuthStore::new(AuthStore::required()), rng.below(10));
-        for step in 0..20 {
-            let rules = if step < upgrade_at { JwtRules::Exclusive } else { JwtRules::Additive };
+        for step in 0..20_u64 {
+            let rules = match step.checked_sub(upgrade_at) {
+                None => JwtRules::Exclusive,
+                Some(..6) => JwtRules::Additive,
+                Some(_) => JwtRules::BoundIssuer,
+            };
             model.add(&mut rng, rules);
             shared.set_accounts(step, model.accounts.clone(), rules);
             let store = shared.current();
             for holder in &mut holders {
                 let caller = store.verify_jwt(&holder.jwt, 0).ok();
                 let access = Access::of(&store, &caller.clone().unwrap_or_default());
-                if rules == JwtRules::Additive {
-                    assert_eq!(access.roles, model.roles_of(holder), "seed {seed}");
+                let (issuer, roles) = model.grant_of(holder, rules).unwrap_or_default();
+                if rules >= JwtRules::Additive {
+                    assert_eq!(access.roles, roles, "seed {seed}");
                     if let Some((stream, earlier)) = &holder.earlier {
-                        assert_eq!(access.owner, earlier.owner, "seed {seed}");
-                        assert!(access.roles.is_superset(&earlier.roles), "seed {seed}");
                         assert_eq!(Access::of(&store, stream), access, "seed {seed}");
+                        if holder.has_oldest_issuer {
+                            assert_eq!(access.owner, earlier.owner, "seed {seed}");
+                            assert!(access.roles.is_superset(&earlier.roles), "seed {seed}");
+                        }
                     }
                 }
+                let oldest = model.grant_of(holder, JwtRules::Additive);
+                holder.has_oldest_issuer = oldest.is_some_and(|(name, _)| name == issuer);
+                passed_over += usize::from(caller.is_some() && !holder.has_oldest_issuer);
                 combined += usize::from(access.roles.len() > 1);
                 holder.earlier = caller.map(|it| (it, access));
             }
         }
     }
     assert!(combined > 500, "only {combined} tokens had several bindings");
+    assert!(passed_over > 20, "only {passed_over} tokens passed over an issuer");
 }

@@ -260,14 +260,7 @@ impl Accounts {
         let removed = match kind {
             Kind::User => self.users.remove(name).map(drop),
             Kind::Token => self.tokens.remove(name).map(drop),
-            Kind::Role => self.roles.remove(name).map(|_| {
-                for account in self.users.values_mut().chain(self.tokens.values_mut()) {
-                    account.roles.remove(name);
-                }
-                for binding in self.bindings.values_mut() {
-                    binding.roles.remove(name);
-                }
-            }),
+            Kind::Role => return self.remove_roles(&[name.into()]),
             Kind::Issuer => {
                 self.check_unbound(name)?;
                 self.issuers.remove(name).map(drop)
@@ -275,6 +268,22 @@ impl Accounts {
             Kind::Binding => self.bindings.remove(name).map(drop),
         };
         removed.ok_or_else(|| AccountError::NotFound(kind, name.into()))
+    }
+
+    /// Removes roles, and revokes them from everyone in one pass.
+    pub fn remove_roles(&mut self, names: &[String]) -> Result<(), AccountError> {
+        for name in names {
+            self.roles
+                .remove(name)
+                .ok_or_else(|| AccountError::NotFound(Kind::Role, name.clone()))?;
+        }
+        let removed = BTreeSet::from_iter(names);
+        let accounts = self.users.values_mut().chain(self.tokens.values_mut());
+        let of_bindings = self.bindings.values_mut().map(|it| &mut it.roles);
+        for roles in accounts.map(|it| &mut it.roles).chain(of_bindings) {
+            roles.retain(|role| !removed.contains(role));
+        }
+        Ok(())
     }
 
     pub fn account(&mut self, kind: Kind, name: &str) -> Result<&mut Account, AccountError> {
@@ -322,15 +331,20 @@ impl Accounts {
         })
     }
 
+    /// Checks the total number of users, roles, tokens and bindings.
+    pub fn check_count(records: usize) -> Result<(), AccountError> {
+        if records <= RECORDS_MAX {
+            return Ok(());
+        }
+        let why = format!("too many users, roles, tokens and bindings: the limit is {RECORDS_MAX}");
+        Err(AccountError::Invalid(why))
+    }
+
     /// Checks the limits, and that all granted roles exist.
     pub fn validate(&self) -> Result<(), AccountError> {
-        if self.roles.len() + self.users.len() + self.tokens.len() + self.bindings.len()
-            > RECORDS_MAX
-        {
-            let why =
-                format!("too many users, roles, tokens and bindings: the limit is {RECORDS_MAX}");
-            return Err(AccountError::Invalid(why));
-        }
+        Self::check_count(
+            self.roles.len() + self.users.len() + self.tokens.len() + self.bindings.len(),
+        )?;
         let check_list = |kind: Kind, name: &str, count: usize, what: &str| {
             if count <= LIST_MAX {
                 return Ok(());

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::accounts::ADMIN;
-use super::jwt::{Jwt, JwtRules, PublicKey, has_audience};
+use super::jwt::{JwtRules, PublicKey};
 use super::{Account, AccountError, Accounts, Kind, ROOT, is_secret};
 
 /// The leader fetches the keys of all issuers at the same time.
@@ -19,7 +19,7 @@ const TEXT_MAX: usize = 1024;
 impl JwtRules {
     /// The sequence number of a new row.
     fn next_sequence(self, existing: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-        (self == Self::Additive).then(|| existing.flatten().max().unwrap_or(0) + 1)
+        (self >= Self::Additive).then(|| existing.flatten().max().unwrap_or(0) + 1)
     }
 }
 
@@ -163,13 +163,36 @@ impl Accounts {
     pub fn set_binding(
         &mut self,
         name: &str,
+        binding: Binding,
+        rules: JwtRules,
+    ) -> Result<(), AccountError> {
+        self.set_bindings([(name.into(), binding)], rules).map_err(|(_, error)| error)
+    }
+
+    /// Creates or replaces bindings in this order. An error comes with its binding's name.
+    pub fn set_bindings(
+        &mut self,
+        bindings: impl IntoIterator<Item = (String, Binding)>,
+        rules: JwtRules,
+    ) -> Result<(), (String, AccountError)> {
+        let first = rules.next_sequence(self.bindings.values().map(|it| it.sequence));
+        for (offset, (name, binding)) in (0..).zip(bindings) {
+            let binding = Binding { sequence: first.map(|first| first + offset), ..binding };
+            self.insert_binding(&name, binding, rules).map_err(|error| (name, error))?;
+        }
+        Ok(())
+    }
+
+    /// An existing binding keeps its sequence number.
+    fn insert_binding(
+        &mut self,
+        name: &str,
         mut binding: Binding,
         rules: JwtRules,
     ) -> Result<(), AccountError> {
         if let Some(old) = self.bindings.get(name) {
             binding.sequence = old.sequence;
         } else {
-            binding.sequence = rules.next_sequence(self.bindings.values().map(|it| it.sequence));
             self.add(Kind::Binding, name)?;
         }
         // A secret file can create these accounts at any time.
@@ -208,22 +231,6 @@ impl Accounts {
         })
     }
 
-    /// The issuers that a token claims to come from, oldest first: those with its `iss` and its
-    /// audience, or all with its `iss` if none has the audience.
-    #[must_use]
-    pub fn issuers_of(&self, jwt: &Jwt) -> Vec<(&String, &Issuer)> {
-        let mut found: Vec<_> =
-            self.issuers.iter().filter(|(_, it)| jwt.claims["iss"] == it.iss).collect();
-        if found.iter().any(|(_, it)| has_audience(&jwt.claims, &it.audience)) {
-            found.retain(|(_, it)| has_audience(&jwt.claims, &it.audience));
-        }
-        found.sort_by_key(|(_, it)| it.sequence);
-        // Otherwise a newer issuer would take over whenever it fetched a rotated key first.
-        let mut urls = BTreeSet::new();
-        found.retain(|&(_, it)| it.source.as_ref().is_none_or(|source| urls.insert(&source.url)));
-        found
-    }
-
     /// The older issuers with this one's `iss` and audience, oldest first.
     #[must_use]
     pub fn older_issuers(&self, name: &str) -> Vec<&String> {
@@ -248,7 +255,7 @@ impl Accounts {
             .iter()
             .filter(|(_, it)| it.issuer == issuer)
             .filter_map(|(name, it)| Some((it.matches(claims)?, name, it)))
-            .filter(|(how, ..)| rules == JwtRules::Additive || *how == Match::Exact)
+            .filter(|(how, ..)| rules >= JwtRules::Additive || *how == Match::Exact)
             .collect();
         // Among rows without a sequence number, this keeps the binding from before the upgrade.
         found.sort_by_key(|&(how, name, it)| (it.sequence, how, name));

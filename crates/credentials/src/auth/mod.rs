@@ -22,6 +22,7 @@ mod certificate;
 mod file;
 mod hosts;
 mod index;
+mod issuer_choice;
 pub mod jwt;
 mod last_use;
 mod password;
@@ -256,16 +257,17 @@ impl Caller {
         if let Self::Jwt(login) = self { login.subject.as_deref() } else { None }
     }
 
+    /// The author, if a binding's author claim makes it differ from [`Self::name`].
+    #[must_use]
+    pub fn author(&self) -> Option<&str> {
+        if let Self::Jwt(login) = self { login.author.as_deref() } else { None }
+    }
+
     /// The author in the history of keys and in events. An anonymous caller has none.
     #[inline]
     #[must_use]
     pub fn known_name(&self) -> Option<&str> {
-        if let Self::Jwt(login) = self
-            && let Some(author) = &login.author
-        {
-            return Some(author);
-        }
-        (!matches!(self, Self::Anonymous)).then(|| self.name())
+        (!matches!(self, Self::Anonymous)).then(|| self.author().unwrap_or_else(|| self.name()))
     }
 
     /// Whether the request may have its credentials in a header.

@@ -29,17 +29,11 @@ pub struct JwtLogin {
     pub(crate) expires_ms: u64,
     /// The [`Grant::bindings`] when the token was verified.
     pub(crate) bindings: Vec<Hash>,
-    pub(crate) key: IssuerKey,
+    /// The [`key_id`] of its signing key.
+    pub(crate) key: Hash,
     /// As JSON text, which needs much less memory than a [`Value`].
     claims: Box<str>,
     latest: Mutex<VersionedGrant>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct IssuerKey {
-    issuer: String,
-    /// Join tokens store this.
-    pub(crate) id: Hash,
 }
 
 #[derive(Debug)]
@@ -59,7 +53,8 @@ pub(super) struct Grant {
 /// Belongs to one version of the accounts, so a change empties the caches.
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
-    keys: BTreeSet<IssuerKey>,
+    /// Each [`key_id`], by the issuer's name.
+    keys: HashMap<String, BTreeSet<Hash>>,
     accepted: Cache<Arc<JwtLogin>>,
     /// Separate, so that invalid tokens evict no valid one.
     rejected: Cache<JwtError>,
@@ -69,14 +64,13 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub(super) fn new(accounts: &Accounts) -> Self {
-        let issuers = accounts.issuers.iter();
-        let keys = issuers
-            .flat_map(|(name, issuer)| issuer.keys.iter().map(|key| issuer_key(name, issuer, key)));
+        let ids = |issuer: &Issuer| issuer.keys.iter().map(|key| key_id(issuer, key)).collect();
+        let keys = accounts.issuers.iter().map(|(name, issuer)| (name.clone(), ids(issuer)));
         Self { keys: keys.collect(), ..Self::default() }
     }
 
-    pub(super) fn has_key_of(&self, login: &JwtLogin) -> bool {
-        self.keys.contains(&login.key)
+    fn has_key(&self, issuer: &str, key: &Hash) -> bool {
+        self.keys.get(issuer).is_some_and(|keys| keys.contains(key))
     }
 }
 
@@ -84,8 +78,9 @@ fn digest(fields: &impl Serialize) -> Hash {
     Hash::of(&serde_json::to_vec(fields).expect("plain data"))
 }
 
-fn issuer_key(name: &str, issuer: &Issuer, key: &PublicKey) -> IssuerKey {
-    IssuerKey { issuer: name.into(), id: digest(&(&issuer.iss, &key.material)) }
+/// Independent of the issuer's name. Join tokens store this.
+fn key_id(issuer: &Issuer, key: &PublicKey) -> Hash {
+    digest(&(&issuer.iss, &key.material))
 }
 
 impl Binding {
@@ -127,17 +122,18 @@ impl AuthStore {
 
     /// The signature is checked first, so that forged tokens reveal nothing about the bindings.
     fn verify(&self, jwt: &Jwt) -> Result<JwtLogin, JwtError> {
-        let (issuer_name, issuer, key) = signer(self.accounts(), jwt)?;
+        let rules = self.jwt_rules();
+        let ((issuer_name, issuer), key) =
+            self.accounts().choose_issuer(&jwt.claims, rules, |(_, it)| signing_key(it, jwt))?;
         if !has_audience(&jwt.claims, &issuer.audience) {
             return Err(JwtError::Audience);
         }
-        let rules = self.jwt_rules();
         let bindings = self.accounts().matching_bindings(issuer_name, &jwt.claims, rules);
         let (name, _) = bindings.first().ok_or(JwtError::NoBinding)?;
         if rules == JwtRules::Exclusive && bindings.len() > 1 {
             return Err(JwtError::SeveralBindings);
         }
-        let author = bindings.iter().find_map(|(_, it)| author(it, &jwt.claims));
+        let author = author(&bindings, &jwt.claims);
         let grant = self.combine(issuer, &bindings);
         Ok(JwtLogin {
             name: name.as_str().into(),
@@ -145,7 +141,7 @@ impl AuthStore {
             subject: subject(&jwt.claims),
             expires_ms: jwt.expires_ms,
             bindings: grant.bindings.clone(),
-            key: issuer_key(issuer_name, issuer, key),
+            key: key_id(issuer, key),
             claims: jwt.claims.to_string().into(),
             latest: Mutex::new(VersionedGrant {
                 version: (self.accounts_version(), rules),
@@ -166,13 +162,20 @@ impl AuthStore {
 
     fn match_again(&self, login: &JwtLogin) -> Option<Arc<Grant>> {
         let claims: Value = serde_json::from_str(&login.claims).ok()?;
-        let issuer = self.accounts().issuers.get(&login.key.issuer)?;
-        if !self.accounts.verifier.has_key_of(login) || !has_audience(&claims, &issuer.audience) {
+        let (accounts, rules) = (self.accounts(), self.jwt_rules());
+        let chosen = accounts.choose_issuer(&claims, rules, |(name, _)| {
+            self.accounts
+                .verifier
+                .has_key(name, &login.key)
+                .then_some(())
+                .ok_or(JwtError::UnknownKey)
+        });
+        let ((issuer_name, issuer), ()) = chosen.ok()?;
+        if !has_audience(&claims, &issuer.audience) {
             return None;
         }
-        let rules = self.jwt_rules();
-        let mut bindings = self.accounts().matching_bindings(&login.key.issuer, &claims, rules);
-        bindings.retain(|(name, _)| rules == JwtRules::Additive || **name == *login.name);
+        let mut bindings = accounts.matching_bindings(issuer_name, &claims, rules);
+        bindings.retain(|(name, _)| rules >= JwtRules::Additive || **name == *login.name);
         (!bindings.is_empty()).then(|| self.combine(issuer, &bindings))
     }
 
@@ -181,8 +184,7 @@ impl AuthStore {
     pub(crate) fn bindings_administer(&self, ids: &[Hash], key: &Hash) -> bool {
         let accounts = self.accounts();
         let remaining = accounts.bindings.iter().filter(|(name, it)| {
-            let key = IssuerKey { issuer: it.issuer.clone(), id: key.clone() };
-            self.accounts.verifier.keys.contains(&key)
+            self.accounts.verifier.has_key(&it.issuer, key)
                 && ids.contains(&it.id(name, &accounts.issuers[&it.issuer]))
         });
         let rights: Vec<_> =
@@ -199,8 +201,8 @@ impl AuthStore {
         let deleted: BTreeSet<_> = names.iter().filter_map(id).collect();
         let kept: Vec<_> =
             login.bindings.iter().filter(|it| !deleted.contains(it)).cloned().collect();
-        self.bindings_administer(&login.bindings, &login.key.id)
-            && !self.bindings_administer(&kept, &login.key.id)
+        self.bindings_administer(&login.bindings, &login.key)
+            && !self.bindings_administer(&kept, &login.key)
     }
 
     fn combine(&self, issuer: &Issuer, bindings: &[(&String, &Binding)]) -> Arc<Grant> {
@@ -218,9 +220,15 @@ impl AuthStore {
     }
 }
 
+/// The first of the bindings' author claims that the token has, or else `sub`. `None` if no binding names one.
+fn author(bindings: &[(&String, &Binding)], claims: &Value) -> Option<String> {
+    let mut pointers = bindings.iter().filter_map(|(_, it)| it.author_claim.as_deref()).peekable();
+    pointers.peek()?;
+    pointers.chain(["/sub"]).find_map(|pointer| author_text(claims.pointer(pointer)?))
+}
+
 /// People can often edit this claim, so characters that break or reorder a line are replaced.
-fn author(binding: &Binding, claims: &Value) -> Option<String> {
-    let claim = claims.pointer(binding.author_claim.as_ref()?)?;
+fn author_text(claim: &Value) -> Option<String> {
     let text = if claim.is_number() { &claim.to_string() } else { claim.as_str()? };
     let is_unsafe = |it: char| {
         it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -228,23 +236,6 @@ fn author(binding: &Binding, claims: &Value) -> Option<String> {
     let (kept, cut) = text.split_at(text.floor_char_boundary(AUTHOR_MAX));
     (!kept.is_empty())
         .then(|| kept.replace(is_unsafe, "?") + if cut.is_empty() { "" } else { "..." })
-}
-
-/// The oldest issuer with a key that verifies the token.
-fn signer<'a>(
-    accounts: &'a Accounts,
-    jwt: &Jwt,
-) -> Result<(&'a String, &'a Issuer, &'a PublicKey), JwtError> {
-    let mut failure = JwtError::UnknownIssuer;
-    for (name, issuer) in accounts.issuers_of(jwt) {
-        match signing_key(issuer, jwt) {
-            Ok(key) => return Ok((name, issuer, key)),
-            // A fetch may still find the key, whatever the other issuers say.
-            Err(_) if failure == JwtError::UnknownKey => {}
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
 }
 
 fn signing_key<'a>(issuer: &'a Issuer, jwt: &Jwt) -> Result<&'a PublicKey, JwtError> {

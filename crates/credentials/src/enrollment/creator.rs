@@ -40,7 +40,7 @@ impl Creator {
             Caller::Token { hash, .. } => Self::FileToken(hash.clone()),
             Caller::Jwt(login) => Self::Jwt {
                 binding: login.bindings[0].clone(),
-                key: login.key.id.clone(),
+                key: login.key.clone(),
                 other_bindings: login.bindings[1..].to_vec(),
             },
             Caller::Peer(hash) => Self::PeerSecret(hash.clone()),

@@ -81,6 +81,44 @@ fn by_name<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer.deserialize_map(Entries(PhantomData))
 }
 
+/// A second reading of the file, which fails if a binding gives one claim two values. [`BindingSpec`] keeps
+/// only the last, and so would admit more tokens than the file says.
+#[derive(Deserialize)]
+struct ClaimsCheck {
+    #[serde(default, rename = "bindings")]
+    _bindings: BTreeMap<String, BindingCheck>,
+}
+
+#[derive(Deserialize)]
+struct BindingCheck {
+    #[serde(rename = "claims", deserialize_with = "one_value_each")]
+    _claims: (),
+}
+
+fn one_value_each<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
+    struct Claims;
+
+    impl<'de> Visitor<'de> for Claims {
+        type Value = ();
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("an object with a value for each claim")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+            let mut seen = BTreeMap::new();
+            while let Some((pointer, value)) = map.next_entry::<String, String>()? {
+                if seen.insert(pointer.clone(), value.clone()).is_some_and(|it| it != value) {
+                    return Err(A::Error::custom(format!("claim {pointer:?} is given twice")));
+                }
+            }
+            Ok(())
+        }
+    }
+
+    deserializer.deserialize_map(Claims)
+}
+
 /// An [`IssuerSpec`] whose `iss` may come from a JWT.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -238,6 +276,9 @@ impl Apply {
         let invalid_json = |why| invalid(format!("invalid JSON: {why}"));
         let Document { issuers, roles, bindings } =
             serde_json::from_str(&text).map_err(invalid_json)?;
+        serde_json::from_str::<ClaimsCheck>(&text).map_err(|why| {
+            invalid(format!("{why}; a binding can require only one value of each claim"))
+        })?;
         if let Some(name) =
             role_with_unset_scope(&serde_json::from_str(&text).map_err(invalid_json)?)
         {

@@ -286,6 +286,7 @@ impl Exchange {
         let request = AuditedRequest {
             line: Line {
                 sub: caller.subject().map(Into::into),
+                author: caller.author().map(Into::into),
                 ..self.log.line(caller.name(), remote)
             },
             path: request.uri().path().to_owned(),

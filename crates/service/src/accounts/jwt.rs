@@ -39,18 +39,21 @@ pub async fn authenticate_jwt(
     let _permit = admission::admit(context, &tenant, Class::Control)?;
     let timeout = context.config.limits.request_timeout;
     catch_up(context, timeout).await?;
-    let verified = verify().await?;
-    // An issuer may also replace a key without changing its ID.
-    let may_lack_key = matches!(verified, Err(JwtError::UnknownKey | JwtError::Signature));
-    let requests = fetch_requests(context, &jwt, token);
-    if !may_lack_key || requests.is_empty() {
-        return Ok(verified?);
+    let error = match verify().await? {
+        Ok(caller) => return Ok(caller),
+        Err(error) => error,
+    };
+    let requests = fetch_requests(context, &jwt, token, error);
+    if requests.is_empty() {
+        return Err(error.into());
     }
     let tried = join_all(requests.iter().map(|it| ask_leader(context, it))).await;
     catch_up(context, timeout).await?;
     let verified = verify().await?;
     let lacks_key = matches!(verified, Err(JwtError::UnknownKey));
-    let why = if lacks_key && tried.iter().any(Option::is_none) {
+    // An issuer without a binding may know a rotated key before the one with a binding does.
+    let may_lack_key = lacks_key || matches!(verified, Err(JwtError::NoBinding));
+    let why = if may_lack_key && tried.iter().any(Option::is_none) {
         "will be fetched soon"
     } else if lacks_key && tried.iter().flatten().any(FetchReport::is_inconclusive) {
         "cannot be fetched; see `mmapctl auth issuer ls`"
@@ -60,7 +63,7 @@ pub async fn authenticate_jwt(
     let detail = format!("the JWT's signing key (kid) is not known yet; the issuer's keys {why}");
     Err(match context.access.current().jwt_rules() {
         JwtRules::Exclusive => ApiError::Draining(detail),
-        JwtRules::Additive => ApiError::KeyPending(detail),
+        JwtRules::Additive | JwtRules::BoundIssuer => ApiError::KeyPending(detail),
     })
 }
 
@@ -78,16 +81,21 @@ async fn verify(
     admission::verify_signature(context, tenant, check).await
 }
 
-/// Empty if the token's issuers have fixed keys, or the request needs no token.
-fn fetch_requests(context: &RequestContext, jwt: &Jwt, token: &str) -> Vec<FetchRequest> {
+/// Empty if no fetched key could resolve `error`, or the request needs no token.
+fn fetch_requests(
+    context: &RequestContext,
+    jwt: &Jwt,
+    token: &str,
+    error: JwtError,
+) -> Vec<FetchRequest> {
     let access = context.access.current();
     let key = Hash::of(jwt.key_id().unwrap_or(token).as_bytes());
     access
         .accounts()
-        .issuers_of(jwt)
+        .issuers_to_fetch(jwt, error, access.jwt_rules())
         .into_iter()
-        .filter(|(_, it)| it.source.is_some() && access.is_enabled())
-        .map(|(name, _)| FetchRequest { issuer: name.clone(), key: Some(key.clone()) })
+        .filter(|_| access.is_enabled())
+        .map(|name| FetchRequest { issuer: name.clone(), key: Some(key.clone()) })
         .collect()
 }
 
@@ -134,7 +142,7 @@ impl Administration<'_> {
         let set = self.change("set", Kind::Binding.describe(name), |accounts| {
             let rules = self.context.access.current().jwt_rules();
             accounts.set_binding(name, binding.clone(), rules)?;
-            Ok((accounts.bindings[name].clone(), accounts.binding_warnings(name, rules)))
+            Ok((accounts.bindings[name].clone(), accounts.binding_warnings(&[name.into()], rules)))
         });
         set.await
     }

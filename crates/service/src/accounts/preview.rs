@@ -71,18 +71,15 @@ fn apply(
             .and_then(|issuer| accounts.set_issuer(&name, issuer, rules))
             .map_err(cannot_set(Kind::Issuer, &name))?;
     }
-    let mut warnings = Vec::new();
-    for (name, spec) in plan.bindings {
-        accounts
-            .set_binding(&name, parse_binding(&name, spec), rules)
-            .map_err(cannot_set(Kind::Binding, &name))?;
-        warnings.extend(accounts.binding_warnings(&name, rules));
-    }
+    let names: Vec<_> = plan.bindings.keys().cloned().collect();
+    let bindings =
+        plan.bindings.into_iter().map(|(name, spec)| (name.clone(), parse_binding(&name, spec)));
+    accounts
+        .set_bindings(bindings, rules)
+        .map_err(|(name, error)| cannot_set(Kind::Binding, &name)(error))?;
     accounts.validate()?;
-    for name in &plan.delete_roles {
-        accounts.remove(Kind::Role, name)?;
-    }
-    Ok(warnings)
+    accounts.remove_roles(&plan.delete_roles)?;
+    Ok(accounts.binding_warnings(&names, rules))
 }
 
 /// Names the record in the error of one step.

@@ -40,6 +40,9 @@ pub struct Line {
     /// The subject of the caller's JWT.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sub: Option<String>,
+    /// The author that the history shows, if it differs from `caller`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote: Option<SocketAddr>,
     pub method: String,

@@ -138,6 +138,9 @@ fn set_tokens(accounts: &mut Accounts, token: u64) {
 fn set_jwt_login(accounts: &mut Accounts, token: u64, next: Removal) {
     let signers = if matches!(next, Removal::Token) { &SIGNERS[..1] } else { &SIGNERS[..2] };
     let issuer = issuer::with_fixed_keys(&iss_of(token), signers);
+    // An issuer's former name has no bindings. It must neither take its tokens nor keep a key valid.
+    let renamed = issuer::with_fixed_keys(&iss_of(token), &SIGNERS[..2]);
+    accounts.set_issuer("renamed", renamed, JwtRules::Additive).expect("a valid issuer");
     accounts.set_issuer("ci", issuer, JwtRules::Additive).expect("a valid issuer");
     issuer::bind(accounts, "ci", "permanent", "permanent", Some("app"));
     if matches!(next, Removal::Binding) {

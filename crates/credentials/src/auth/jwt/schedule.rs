@@ -83,7 +83,7 @@ impl FetchSchedule {
         }
         if !self.wanted.is_empty() {
             self.quiet_until_ms =
-                now_ms + if rules == JwtRules::Additive { QUIET_MS } else { RETRY_MS };
+                now_ms + if rules >= JwtRules::Additive { QUIET_MS } else { RETRY_MS };
         }
         self.is_forced = false;
         self.running = Some(std::mem::take(&mut self.wanted));

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{BODY_MAX, read_body, roles, timeout};
 use crate::declared::{Declared, routes};
 use api::jwt::{AccessPlan, AccessPreview};
-use credentials::auth::{Kind, Permission, Verb};
+use credentials::auth::{Accounts, Kind, Permission, Verb};
 use mmapd_http::request::parameters::Waiting;
 use mmapd_http::request::problem::HttpError;
 use service::accounts::{self, cannot_set};
@@ -43,6 +43,7 @@ async fn check(
     context.precheck(&[Permission::all(Verb::Operate)])?;
     let timeout = timeout(&context, request.uri())?;
     let mut plan: AccessPlan = read_body(&context, request, PLAN_MAX).await?;
+    Accounts::check_count(plan.roles.len() + plan.bindings.len()).map_err(ApiError::from)?;
     check_sizes(Kind::Role, &plan.roles)?;
     check_sizes(Kind::Issuer, &plan.issuers)?;
     check_sizes(Kind::Binding, &plan.bindings)?;
