@@ -112,13 +112,13 @@ impl Run {
     ) -> Result<Option<(u8, LockGuard)>, Failure> {
         let attempts = self.attempts.unwrap_or(1);
         // How long an outage may last.
-        let patience = common.timeout.unwrap_or(self.wait.max(TIMEOUT));
+        let retry_timeout = common.timeout.unwrap_or(self.wait.max(TIMEOUT));
         let runs = self
             .once_per
             .as_ref()
-            .map(|period| Runs::new(client, patience, self.name.as_bytes(), period, attempts));
+            .map(|period| Runs::new(client, retry_timeout, self.name.as_bytes(), period, attempts));
         let turn = tokio::select! {
-            turn = self.acquire(client, patience, runs.as_ref()) => turn?,
+            turn = self.acquire(client, retry_timeout, runs.as_ref()) => turn?,
             () = signals.stop() => return Err(Failure::other("interrupted while waiting for the lock")),
         };
         let Some(Turn { guard, mut deadlines, claim }) = turn else {
@@ -129,7 +129,7 @@ impl Run {
         if let Some((runs, claim)) = runs.zip(claim) {
             let code = ended.as_ref().map_or_else(Failure::code, |code| *code);
             let lock_left = deadlines.expiry.saturating_sub(clock::now());
-            let patience = common.timeout.unwrap_or(lock_left.max(TIMEOUT));
+            let retry_timeout = common.timeout.unwrap_or(lock_left.max(TIMEOUT));
             let interrupted = async {
                 // Even after a signal, the record gets as long as any other request.
                 sleep(common.timeout()).await;
@@ -138,7 +138,7 @@ impl Run {
             tokio::select! {
                 biased;
                 () = guard.lost(), if ended.is_err() => {}
-                () = runs.finish(&guard, claim, code, patience) => {}
+                () = runs.finish(&guard, claim, code, retry_timeout) => {}
                 () = interrupted => show::aside("warning: interrupted before the result was recorded"),
             }
         }
@@ -149,15 +149,15 @@ impl Run {
     async fn acquire(
         &self,
         client: &Client,
-        patience: Duration,
+        retry_timeout: Duration,
         runs: Option<&Runs<'_>>,
     ) -> Result<Option<Turn>, Failure> {
         let start = Instant::now();
         loop {
-            match self.wait_once(&client.with_deadline(patience), start, runs).await {
+            match self.wait_once(&client.with_deadline(retry_timeout), start, runs).await {
                 Ok(Waited::Turn(turn)) => return Ok(Some(*turn)),
                 Ok(Waited::Skipped) => return Ok(None),
-                Ok(Waited::Interrupted(why)) if start.elapsed() >= self.wait.max(patience) => {
+                Ok(Waited::Interrupted(why)) if start.elapsed() >= self.wait.max(retry_timeout) => {
                     return Err(why);
                 }
                 Ok(Waited::Interrupted(_)) => {}

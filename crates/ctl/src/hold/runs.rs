@@ -35,7 +35,7 @@ pub(super) struct Claim {
 pub(super) struct Runs<'a> {
     client: &'a Client,
     /// How long a request waits for the end of an outage.
-    patience: Duration,
+    retry_timeout: Duration,
     key: Vec<u8>,
     retention: Duration,
     attempts: u32,
@@ -46,7 +46,7 @@ pub(super) struct Runs<'a> {
 impl<'a> Runs<'a> {
     pub(super) fn new(
         client: &'a Client,
-        patience: Duration,
+        retry_timeout: Duration,
         lock: &[u8],
         period: &Period,
         attempts: u32,
@@ -54,7 +54,7 @@ impl<'a> Runs<'a> {
         let key = [lock, b".runs/", period.name.as_bytes()].concat();
         Self {
             client,
-            patience,
+            retry_timeout,
             key,
             retention: period.retention(),
             attempts,
@@ -63,7 +63,7 @@ impl<'a> Runs<'a> {
     }
 
     async fn read(&self) -> Result<Option<Entry>, Error> {
-        self.client.with_deadline(self.patience).get(&self.key).await
+        self.client.with_deadline(self.retry_timeout).get(&self.key).await
     }
 
     /// `None` if no further run may start. That includes a value that somebody wrote by hand.
@@ -123,7 +123,7 @@ impl<'a> Runs<'a> {
         let started = moment::utc(wall_ms());
         let record = Record { owner, attempt, started, finished: None, exit_code: None };
         self.claimed.borrow_mut().push(record.clone());
-        let revision = self.put(guard, &record, self.patience).await?.revision;
+        let revision = self.put(guard, &record, self.retry_timeout).await?.revision;
         Ok(Some(Claim { record, revision }))
     }
 
@@ -133,11 +133,13 @@ impl<'a> Runs<'a> {
         guard: &LockGuard,
         claim: Claim,
         code: u8,
-        patience: Duration,
+        retry_timeout: Duration,
     ) {
         let finished = Some(moment::utc(wall_ms()));
         let record = Record { finished, exit_code: Some(code), ..claim.record };
-        if let Err(error) = self.put(guard, &record, patience).if_revision(claim.revision).await {
+        if let Err(error) =
+            self.put(guard, &record, retry_timeout).if_revision(claim.revision).await
+        {
             let why = Failure::from(error).to_sentences();
             show::aside(&format!(
                 "warning: cannot record the result in {}: {why}",
@@ -146,9 +148,9 @@ impl<'a> Runs<'a> {
         }
     }
 
-    fn put(&self, guard: &LockGuard, record: &Record, patience: Duration) -> Put {
+    fn put(&self, guard: &LockGuard, record: &Record, retry_timeout: Duration) -> Put {
         let json = serde_json::to_vec(record).expect("plain data");
-        let client = guard.fenced().with_deadline(patience);
+        let client = guard.fenced().with_deadline(retry_timeout);
         client.put(&self.key, json).content_type("application/json").ttl(self.retention)
     }
 

@@ -73,7 +73,7 @@ impl Process {
 
     /// Whether it decides itself which of its children hear a signal. A shell does not pass signals
     /// on, and runs a trap only after the foreground process has exited.
-    pub(super) fn is_master_for(&self, signal: Signal) -> bool {
+    pub(super) fn controls_delivery_of(&self, signal: Signal) -> bool {
         self.handles(signal) && !self.may_be_shell()
     }
 
@@ -98,7 +98,7 @@ impl fmt::Display for Process {
 pub(super) struct Descendants {
     /// Other processes never become descendants, so each is read only once. The value is the inode
     /// of its directory, which changes if the process ID is reused.
-    strangers: HashMap<Pid, u64>,
+    unrelated: HashMap<Pid, u64>,
 }
 
 impl Descendants {
@@ -110,14 +110,14 @@ impl Descendants {
     /// All descendants except the `excluded` processes and theirs, with parents before their children.
     pub(super) fn list(&mut self, excluded: &HashSet<Pid>) -> Vec<Process> {
         let directory = Self::can_be_listed().then(|| fs::read_dir("/proc").ok()).flatten();
-        let known = std::mem::take(&mut self.strangers);
+        let known = std::mem::take(&mut self.unrelated);
         let mut inodes = HashMap::new();
         let mut children: HashMap<Option<Pid>, Vec<Process>> = HashMap::new();
         for entry in directory.into_iter().flatten().flatten() {
             let pid = entry.file_name().to_str().and_then(|it| Pid::from_raw(it.parse().ok()?));
             let Some(pid) = pid.filter(|it| *it != getpid()) else { continue };
             if known.get(&pid) == Some(&entry.ino()) {
-                self.strangers.insert(pid, entry.ino());
+                self.unrelated.insert(pid, entry.ino());
             } else if let Some(process) =
                 fs::read(entry.path().join("stat")).ok().and_then(|it| Process::parse(&it))
             {
@@ -126,9 +126,9 @@ impl Descendants {
             }
         }
         // A process whose parent has exited during the scan is in neither tree.
-        let roots = self.strangers.keys().copied().map(Some).chain([None]);
-        let strangers = take_below(&mut children, roots, &HashSet::new());
-        self.strangers.extend(strangers.iter().map(|it| (it.pid, inodes[&it.pid])));
+        let roots = self.unrelated.keys().copied().map(Some).chain([None]);
+        let unrelated = take_below(&mut children, roots, &HashSet::new());
+        self.unrelated.extend(unrelated.iter().map(|it| (it.pid, inodes[&it.pid])));
         take_below(&mut children, [Some(getpid())], excluded)
     }
 }

@@ -6,11 +6,11 @@ use std::collections::HashSet;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getpgid, getppid, getsid, kill_process, test_kill_process, test_kill_process_group,
+    Pid, Signal, getppid, kill_process, test_kill_process, test_kill_process_group,
 };
 
 use super::descendants::{Descendants, Process};
-use super::process::Target;
+use super::process::{Target, group_of, own_session};
 use super::shutdown::Remaining;
 use super::sigterm::Sigterms;
 use crate::notice;
@@ -61,7 +61,7 @@ impl Members {
     }
 
     pub(super) fn exclude_daemons(&mut self, all: &[Process]) {
-        let session = getsid(None).ok();
+        let session = own_session();
         let adopted = all.iter().filter(|it| it.is_child() && Some(it.pid) != self.command);
         let daemons = adopted.filter(|it| it.session != session && !it.is_zombie);
         self.excluded
@@ -105,7 +105,7 @@ impl Members {
         let target = self.target();
         // The keyboard's signals reach the whole foreground group, which is that of `mmapctl`.
         let is_typed = self.group.is_none() && (signal == Signal::INT || signal == Signal::QUIT);
-        let group = if is_typed { getpgid(getppid()).ok() } else { self.group };
+        let group = if is_typed { group_of(getppid()) } else { self.group };
         let is_receiver =
             |it: &&Process| (group.is_some() && it.group == group) || Some(it.pid) == self.command;
         let receivers: Vec<_> = all.iter().filter(is_receiver).collect();
@@ -118,7 +118,9 @@ impl Members {
 
         let Some(target) = target else { return };
         let command = all.iter().find(|it| Some(it.pid) == self.command);
-        if RELOAD_SIGNALS.contains(&signal) && command.is_some_and(|it| it.is_master_for(signal)) {
+        if RELOAD_SIGNALS.contains(&signal)
+            && command.is_some_and(|it| it.controls_delivery_of(signal))
+        {
             // Ask all first. A worker that the reload forks starts with its master's handlers.
             let (survivors, spared): (Vec<&Process>, Vec<_>) =
                 receivers.iter().partition(|it| it.survives(signal));

@@ -179,7 +179,7 @@ impl Job {
     fn handle_suspension(&mut self, signal: Signal) {
         let Some(terminal) = &mut self.terminal else { return };
         if signal == Signal::TTIN || signal == Signal::TTOU {
-            terminal.lend_soon();
+            terminal.handle_prompt();
             self.send(&Request::HasTerminal);
         } else {
             terminal.pass_on_ctrl_z();

@@ -14,6 +14,17 @@ use tokio::process::Child;
 
 use crate::exit::Failure;
 
+/// The process group of `process`, or our own. `None` if it was created outside this PID namespace.
+pub(super) fn group_of(process: Option<Pid>) -> Option<Pid> {
+    let process = process.map(|it| nix::unistd::Pid::from_raw(it.as_raw_pid()));
+    Pid::from_raw(nix::unistd::getpgid(process).ok()?.as_raw())
+}
+
+/// `None` if the session was created outside this PID namespace.
+pub(super) fn own_session() -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getsid(None).ok()?.as_raw())
+}
+
 /// Whether a command that inherits standard input gets its own process group.
 pub(crate) fn uses_group() -> bool {
     !io::stdin().is_terminal()

@@ -13,7 +13,7 @@ const MIN_SIGHUP_WAIT: Duration = Duration::from_secs(1);
 /// processes are left alone for this time after the command's exit.
 const SETTLE: Duration = Duration::from_millis(100);
 /// How long a process that handles SIGINT or SIGQUIT may outlive the command before it gets SIGTERM.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SIGTERM_DELAY: Duration = Duration::from_secs(5);
 
 /// When the command gets SIGTERM and the job SIGKILL, by [`client::clock`].
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -132,7 +132,8 @@ impl Shutdown {
         }
     }
 
-    /// A process that is adopted during a shutdown belongs to the job. SIGQUIT may not begin one.
+    /// A process that is adopted during a shutdown belongs to the job. SIGQUIT does not count as a shutdown,
+    /// because some programs survive it.
     pub(super) fn allows_daemons(&self, now: Duration) -> bool {
         !self.is_expired && !self.has_term_or_int && now >= self.hangup_until && self.exit.is_none()
     }
@@ -178,8 +179,9 @@ impl Shutdown {
                 && (!self.has_lock() || now >= self.limits.kill);
             Some(if is_futile { Action::Finish } else { Action::Kill })
         } else if is_settled {
-            let patience = self.time_to_stop() / 2;
-            let is_patient = self.exit.is_some_and(|(_, time)| now < time + patience.min(PATIENCE));
+            let delay = self.time_to_stop() / 2;
+            let is_patient =
+                self.exit.is_some_and(|(_, time)| now < time + delay.min(SIGTERM_DELAY));
             Some(Action::TerminateRest { is_patient })
         } else {
             expires.then_some(Action::Terminate)

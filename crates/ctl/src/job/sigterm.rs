@@ -28,7 +28,7 @@ impl Sigterms {
         all: &[Process],
     ) {
         if signal == Signal::TERM {
-            let masters = receivers.iter().filter(|it| it.is_master_for(signal));
+            let masters = receivers.iter().filter(|it| it.controls_delivery_of(signal));
             self.masters.extend(masters.map(|it| it.pid));
             self.note_sent(receivers, all);
         } else if signal == Signal::INT || signal == Signal::QUIT {

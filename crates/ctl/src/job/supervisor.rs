@@ -8,14 +8,14 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use nix::sys::signal::{SIGTTOU, SigSet};
-use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getsid, setpgid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, setpgid, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::LIST_INTERVAL;
 use super::channel::{Channel, Ended, Report, Request, SUBCOMMAND, Start, Started};
 use super::descendants::Process;
 use super::members::Members;
-use super::process::{self, Target, exit_code};
+use super::process::{self, Target, exit_code, group_of, own_session};
 use super::shutdown::{Action, Event, Exit, Remaining, Shutdown};
 use crate::exit::Failure;
 use crate::signals::{STOP_SIGNALS, Signals};
@@ -98,7 +98,7 @@ fn spawn(command: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, 
         child.map_err(|error| Started::Failed(format!("{}: {error}", command[0].display())))?;
     // On a terminal, the command has inherited the foreground group. Ctrl-Z must not stop us too.
     // A session leader's group ignores Ctrl-Z, but only while the command's parent stays in it.
-    if getsid(None) != Ok(getpgrp()) {
+    if own_session().is_none_or(|it| Some(it) != group_of(None)) {
         let _ = setpgid(None, None);
     }
     // Nor must a message, if the terminal suspends background writers.
@@ -199,7 +199,7 @@ impl Supervised {
         let exit = match status.signal() {
             Some(it) if STOP_SIGNALS.map(Signal::as_raw).contains(&it) => Exit::StopSignal,
             Some(_) => Exit::Abnormal,
-            // Ctrl-C then reaches neither us nor `mmapctl`.
+            // The job has the terminal, so a Ctrl-C that we did not see may have caused the failure.
             None if self.has_terminal && !status.success() => Exit::Abnormal,
             None => {
                 let all = self.members.list();

@@ -6,9 +6,11 @@ use std::fs::File;
 use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getpgrp, kill_current_process_group, kill_process_group, test_kill_process_group,
+    Pid, Signal, kill_current_process_group, kill_process_group, test_kill_process_group,
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
+
+use super::process::group_of;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Suspension {
@@ -34,7 +36,7 @@ impl Terminal {
         self.is_lent
     }
 
-    pub(super) fn lend_soon(&mut self) {
+    pub(super) fn handle_prompt(&mut self) {
         self.suspension = Some(Suspension::Prompt);
         self.resume_job();
     }
@@ -50,7 +52,7 @@ impl Terminal {
     /// A job that needs the terminal stays suspended until this process is in the foreground.
     pub(super) fn resume_job(&mut self) {
         let Some(suspension) = self.suspension else { return };
-        if tcgetpgrp(&self.file).is_ok_and(|it| it == getpgrp() || it == self.job)
+        if tcgetpgrp(&self.file).is_ok_and(|it| Some(it) == group_of(None) || it == self.job)
             && self.set_foreground(self.job)
         {
             self.is_lent = true;
@@ -67,7 +69,7 @@ impl Terminal {
             |group| group == self.job || test_kill_process_group(group) == Err(Errno::SRCH);
         std::mem::take(&mut self.is_lent)
             && tcgetpgrp(&self.file).is_ok_and(is_jobs)
-            && self.set_foreground(getpgrp())
+            && group_of(None).is_some_and(|it| self.set_foreground(it))
     }
 
     fn set_foreground(&self, group: Pid) -> bool {

@@ -141,6 +141,6 @@ fn a_signal_that_arrives_just_after_the_exit_stops_the_job() {
     assert_eq!(shutdown.decide(Remaining::Others, SECOND), None);
     shutdown.handle(Event::Signal(Signal::INT), SECOND + POLL);
     assert_eq!(shutdown.decide(Remaining::Others, SECOND + SETTLE), Some(TERMINATE_REST));
-    let later = shutdown.decide(Remaining::Others, SECOND + PATIENCE);
+    let later = shutdown.decide(Remaining::Others, SECOND + SIGTERM_DELAY);
     assert_eq!(later, Some(Action::TerminateRest { is_patient: false }));
 }
