@@ -15,6 +15,7 @@ mod import;
 mod input;
 mod jobs;
 mod permissions;
+mod put_warnings;
 mod quotas;
 mod register;
 mod revert;

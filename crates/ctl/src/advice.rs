@@ -82,8 +82,13 @@ pub(super) fn undo_command(revisions: &Revisions, archive: Option<&FromArchive>)
         words.extend(["--from".to_owned(), shell_word(url)]);
         words.extend(identity.iter().flat_map(|file| ["--identity".to_owned(), shell_word(file)]));
     }
-    words.extend(option_words(&arguments(), None, |name| CONNECTION.contains(&name)));
+    words.extend(connection_options());
     words.join(" ")
+}
+
+/// The options with which the running command has selected its cluster, quoted for a shell.
+pub(super) fn connection_options() -> Vec<String> {
+    option_words(&arguments(), None, |name| CONNECTION.contains(&name))
 }
 
 fn arguments() -> Vec<Vec<u8>> {

@@ -26,13 +26,17 @@ const NAMED_MAX: usize = 10;
 /// The most keys that a writing transaction can compare.
 const COMPARED_MAX: usize = 100_000;
 
+const EXCLUDED: &str = "excluded";
+
 const IMPORT_HELP: &str = "\
 Each setting becomes a key, and nested names are joined with /. Strings are stored as text, and all
 other values as JSON. A list is one value, as is a map with a slash in a name. The format comes from
 the file's extension or --format.
 
-All changes form one revision, which `undo` reverses. If they do not fit in one transaction (512 by
-default), nothing is written; `apply --typed` splits them instead.";
+All changes form one revision, which `undo` reverses. If they do not fit in one transaction (2048 by
+default), nothing is written; `apply --typed` splits them instead.
+
+Outside a terminal, the output hides the values of settings that are named like secrets.";
 
 /// Store a configuration file's settings with their types, atomically.
 #[derive(Args, Debug)]
@@ -49,7 +53,7 @@ pub struct Import {
 
 impl Import {
     pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
-        Apply { typed: true, is_atomic: true, ..self.apply }.run(common).await
+        Apply { typed: true, is_import: true, ..self.apply }.run(common).await
     }
 }
 
@@ -67,7 +71,7 @@ pub struct Apply {
     #[arg(long)]
     typed: bool,
     #[arg(skip)]
-    is_atomic: bool,
+    is_import: bool,
     /// Delete keys that have no file or setting.
     #[arg(long)]
     prune: bool,
@@ -112,7 +116,7 @@ impl Apply {
                         && !self.changes_type(&wanted, &current) => {}
                 Some(wanted) => puts.push((current.key.clone(), wanted, Some(current))),
                 None if source.is_excluded(path).map_err(unchanged)? => {
-                    kept.push((current, "excluded".into()));
+                    kept.push((current, EXCLUDED.to_owned()));
                 }
                 None if self.prune => deletes.push(current),
                 None => kept.push((current, format!("no {item}; --prune deletes it"))),
@@ -120,19 +124,22 @@ impl Apply {
         }
         if let Some(shape) = shape {
             shape.check(kept.iter().map(|(entry, _)| entry))?;
+            shape
+                .warn_about_emptied(kept.iter().filter(|(_, why)| why != EXCLUDED).map(|it| &it.0));
         }
         let skipped = kept.into_iter().map(|(entry, why)| (entry.key, why)).collect();
-        let mut plan = Plan { skipped, is_atomic: self.is_atomic, prefix_guard, ..Plan::default() };
+        let mut plan = Plan { skipped, is_atomic: self.is_import, prefix_guard, ..Plan::default() };
         puts.extend(files.into_iter().map(|(path, wanted)| (key_of(&path).into(), wanted, None)));
         puts.sort_by(|a, b| a.0.cmp(&b.0));
 
+        let hides_secrets = self.is_import && !show::is_for_people(common.output);
         let mut diff = |key: &[u8], old: &[u8], new: &[u8]| {
             if common.output != Output::Table {
                 String::new()
             } else if source.is_secret(self.path_of(key)) {
                 "  not shown, because git ignores the file\n".into()
             } else {
-                diff::unified(old, new, is_directory)
+                diff::unified(old, new, is_directory, hides_secrets && diff::names_secret(key))
             }
         };
         let mut invalid_json = Vec::new();
@@ -205,7 +212,7 @@ impl Apply {
         let newest = stored.iter().map(|it| it.mod_revision).max().unwrap_or(0);
         // Each change has its own guard too.
         let fits = 2 * stored.len() + settings <= COMPARED_MAX;
-        (self.is_atomic && fits)
+        (self.is_import && fits)
             .then(|| Compare::mod_revision(&self.prefix, Cmp::Lt, newest + 1).with_prefix())
     }
 

@@ -10,9 +10,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::credentials::{self, read_pem_file};
-use super::{CONNECT_TIMEOUT, Common, Failure, Output, check_same_cluster, show, whoami};
+use super::{ATTEMPT, CONNECT_TIMEOUT, Common, Failure, Output, check_same_cluster, show, whoami};
 use api::node_url;
 use api::text::{read_pem, read_text};
 use client::{Client, ClusterCa, url_without_user};
@@ -47,6 +48,76 @@ struct Context {
     /// The endpoints that were added since the login. They may be unreachable from here.
     #[serde(default)]
     learned: Vec<String>,
+    /// The cluster has its own CA, so any caller can list the members.
+    #[serde(default)]
+    has_roster: bool,
+}
+
+impl Context {
+    /// Makes the endpoints equal to the members. Returns `None` and changes nothing if the context names
+    /// anything else, such as a load balancer.
+    fn follow(&mut self, members: &[String]) -> Option<()> {
+        let is_member = |url: &String| members.contains(url);
+        if !(self.discovered || self.follows_members || self.endpoints.iter().all(is_member)) {
+            return None;
+        }
+        // The credentials stay with the cluster that got them before, and with its scheme.
+        let kept = self.endpoints.iter().find(|url| is_member(url))?;
+        let scheme = format!("{}://", kept.split_once("://")?.0);
+        // Commands for a single node use the first endpoint, so the order is kept.
+        self.endpoints.retain(is_member);
+        self.learned.retain(is_member);
+        for url in members {
+            if url.starts_with(&scheme) && !self.endpoints.contains(url) {
+                self.endpoints.push(url.clone());
+                self.learned.push(url.clone());
+            }
+        }
+        self.follows_members = true;
+        Some(())
+    }
+
+    async fn member_urls(&self, client: &Client) -> Result<Vec<String>, client::Error> {
+        if self.discovered || self.has_roster {
+            return Ok(client.ca().await?.endpoints);
+        }
+        let members = client.programs().await?.members.into_iter().map(|it| it.member);
+        // Nothing may ever have responded at a learner's address, so it gets no credentials.
+        let proven = members.filter(|it| it.voter || self.endpoints.contains(&it.url));
+        Ok(proven.map(|it| it.url).collect())
+    }
+
+    /// Adds the other members at a login, or warns if the context may depend on one of several nodes.
+    async fn add_members(&mut self, client: &Client) {
+        self.has_roster = self.endpoints.iter().all(|url| url.starts_with("https://"));
+        let listed = timeout(ATTEMPT, async {
+            match self.member_urls(client).await {
+                Err(error) if self.has_roster && !error.is_retryable() => {
+                    self.has_roster = false;
+                    self.member_urls(client).await
+                }
+                listed => listed,
+            }
+        });
+        let why = match listed.await {
+            Ok(Ok(members)) => {
+                self.follow(&members);
+                if members.len() < 2 {
+                    return;
+                }
+                format!("the members have other URLs: {}", members.join(","))
+            }
+            Ok(Err(error)) => format!("the members cannot be listed: {error}"),
+            Err(_) => "the cluster did not list its members in time".to_owned(),
+        };
+        if self.endpoints.len() == 1 {
+            show::aside(&format!(
+                "warning: saved only one endpoint, because {}. Unless it is a load balancer or the \
+                 only node, log in again with --endpoint URL1,URL2,URL3",
+                show::text(why.as_bytes())
+            ));
+        }
+    }
 }
 
 fn directory() -> Option<PathBuf> {
@@ -151,7 +222,10 @@ pub(super) fn is_due(common: &Common) -> bool {
     let due = || {
         let context = Saved::load().ok()?.contexts.remove(common.context.as_ref()?)?;
         // A cluster with fewer members is usually still being set up.
-        Some(context.discovered && (context.endpoints.len() < 3 || is_file_old()))
+        Some(
+            (context.discovered || context.has_roster && context.follows_members)
+                && (context.endpoints.len() < 3 || is_file_old()),
+        )
     };
     due().unwrap_or(false)
 }
@@ -161,47 +235,23 @@ fn is_file_old() -> bool {
     age().is_none_or(|age| age >= LEARN_INTERVAL)
 }
 
-/// The members' URLs, if the context follows the membership.
-async fn member_urls(client: &Client, known: &Context) -> Option<Vec<String>> {
-    if known.discovered {
-        return Some(client.ca().await.ok()?.endpoints);
-    }
-    let members = client.programs().await.ok()?.members;
-    // Nothing may ever have responded at a learner's address, so it gets no credentials.
-    let members = members.into_iter().map(|it| it.member);
-    let proven = members.filter(|it| it.voter || known.endpoints.contains(&it.url));
-    let urls: Vec<_> = proven.map(|it| it.url).collect();
-    let follows = known.follows_members || known.endpoints.iter().all(|it| urls.contains(it));
-    follows.then_some(urls)
-}
-
-/// Makes the endpoints of the context in use equal to the cluster's members. A context that names
-/// anything else, such as a load balancer, stays as it is. Errors are ignored, since the command does
-/// not depend on this.
+/// Lets the context in use follow the cluster's members. Errors are ignored, since the command does not
+/// depend on this.
 pub(super) async fn learn_members(common: &Common) -> Option<()> {
     let name = common.context.as_ref()?;
     let known = Saved::load().ok()?.contexts.remove(name)?;
     let client = common.client().ok()?;
-    let members =
-        tokio::time::timeout(LEARN_TIMEOUT, member_urls(&client, &known)).await.ok()??;
-    // Commands for a single node use the first endpoint, so the order is kept.
-    let mut endpoints = known.endpoints.clone();
-    endpoints.retain(|url| members.contains(url));
-    // The credentials stay with the cluster that got them before, and with its scheme.
-    let scheme = format!("{}://", endpoints.first()?.split_once("://")?.0);
-    let is_new = |url: &String| url.starts_with(&scheme) && !known.endpoints.contains(url);
-    endpoints.extend(members.into_iter().filter(is_new));
-    if endpoints == known.endpoints && known.follows_members && !is_file_old() {
+    let members = timeout(LEARN_TIMEOUT, known.member_urls(&client)).await.ok()?.ok()?;
+    let mut updated = known.clone();
+    updated.follow(&members)?;
+    if updated.endpoints == known.endpoints && known.follows_members && !is_file_old() {
         return Some(());
     }
     let store = |saved: &mut Saved| {
         let context = saved.get(name)?;
         // Another command may have logged in elsewhere meanwhile.
         if context.endpoints == known.endpoints {
-            let is_learned = |url: &&String| known.learned.contains(url) || is_new(url);
-            context.learned = endpoints.iter().filter(is_learned).cloned().collect();
-            context.endpoints = endpoints;
-            context.follows_members = true;
+            context.follow(&members);
         }
         Ok(())
     };
@@ -238,14 +288,17 @@ fn parse_pin(text: &str) -> Result<[u8; 32], &'static str> {
 impl Login {
     pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
         let mut common = common.clone();
-        if let Some(command) = &self.token_command {
-            credentials::use_command(&mut common, command);
+        let inherited = common.token_command.as_ref().map(|it| it.as_str().to_owned());
+        if let Some(command) = self.token_command.or(inherited) {
+            credentials::use_command(&mut common, &command, true);
         }
         let common = &common;
-        let was_discovered = match &common.context {
-            Some(name) => Saved::load()?.get(name)?.discovered && common.cacert.is_none(),
-            None => false,
+        let previous = match &common.context {
+            Some(name) => Some(Saved::load()?.get(name)?.clone()),
+            None => None,
         };
+        let was_discovered =
+            previous.as_ref().is_some_and(|it| it.discovered) && common.cacert.is_none();
         let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
         let mut context = Context {
             endpoints: common.endpoints.clone(),
@@ -260,6 +313,7 @@ impl Login {
             discovered: was_discovered || self.ca_pin.is_some(),
             follows_members: false,
             learned: Vec::new(),
+            has_roster: false,
         };
         let client = match self.ca_pin {
             Some(pin) => {
@@ -274,6 +328,11 @@ impl Login {
         if context.discovered {
             let ca = client.ca().await.map_err(Failure::of_read)?;
             (context.ca, context.endpoints) = (ca.certificates, ca.endpoints);
+        } else {
+            context.learned.clone_from(&common.learned);
+            context.follows_members =
+                previous.is_some_and(|it| it.follows_members && it.endpoints == context.endpoints);
+            context.add_members(&client).await;
         }
         let first = url_without_user(&common.endpoints[0]);
         let address = first.split_once("://").unwrap_or_default().1;

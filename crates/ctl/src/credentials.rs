@@ -1,13 +1,17 @@
 //! The token, CA and client certificate of a command. The client reloads their files.
 
+use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::{Common, Failure, plain, show};
 use api::text::bare;
-use client::{Builder, TokenCommand, parse_token_file};
+use client::{Builder, Client, TokenCommand, parse_token_file};
 
 const TOKEN_FILE: &str = "MMAPD_TOKEN_FILE";
 const TOKEN_COMMAND: &str = "MMAPD_TOKEN_COMMAND";
+/// The default timeout of a token command that may wait for a person to sign in.
+const SIGN_IN_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Takes the token from `MMAPD_TOKEN_FILE`, unless `--token` or `MMAPD_TOKEN` is given.
 pub(super) fn read_token_file(common: &mut Common) -> Result<(), Failure> {
@@ -34,7 +38,7 @@ pub(super) fn read_token_file(common: &mut Common) -> Result<(), Failure> {
 pub(super) fn read_token_command(common: &mut Common) {
     let command = std::env::var(TOKEN_COMMAND).unwrap_or_default();
     if common.token.as_deref().is_none_or(str::is_empty) && !command.trim().is_empty() {
-        use_command(common, &command);
+        use_command(common, &command, stderr().is_terminal());
     }
 }
 
@@ -46,15 +50,22 @@ pub(super) fn use_saved(common: &mut Common, token: Option<String>, command: Opt
     }
     common.token = token;
     if let Some(command) = command.filter(|_| std::env::var_os(TOKEN_COMMAND).is_none()) {
-        use_command(common, &command);
+        use_command(common, &command, stderr().is_terminal());
     }
 }
 
 /// Replaces any other source of the token. The command first runs when a client is created.
-pub(super) fn use_command(common: &mut Common, command: &str) {
+pub(super) fn use_command(common: &mut Common, command: &str, is_interactive: bool) {
     common.token = None;
     common.token_file = None;
-    common.token_command = Some(TokenCommand::new(command.trim(), common.timeout()));
+    let timeout =
+        if is_interactive { common.timeout.unwrap_or(SIGN_IN_TIMEOUT) } else { common.timeout() };
+    common.token_command = Some(TokenCommand::new(command.trim(), timeout));
+}
+
+/// Why the first run of the token command has failed. Waits for that run.
+pub(super) fn command_failure(common: &Common) -> Option<client::Error> {
+    Client::builder(common.endpoints.clone()).token_command(common.token_command.clone()?).err()
 }
 
 /// The token that was given, or that the token command printed last.

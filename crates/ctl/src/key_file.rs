@@ -199,6 +199,13 @@ fn read_settings(
         check_key(options.prefix, key.as_bytes()).map_err(|why| format!("line {line}: {why}"))?;
     }
     warnings.iter().for_each(|warning| show::aside(&format!("warning: {warning}")));
+    if options.typed && format == Format::Env {
+        let names = settings.iter().map(|it| &it.key);
+        show::warn_about(
+            names.filter(|name| name.bytes().any(|byte| byte.is_ascii_lowercase())),
+            "`mmapctl run` converts names to upper case; use `mmapctl run --keep-case`",
+        );
+    }
     let summary = Summary { keys: settings.len() as u64, ..Summary::default() };
     Ok((Content::Settings(settings), summary))
 }

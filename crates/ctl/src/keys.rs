@@ -14,9 +14,11 @@ use super::endpoints::parse_time;
 use super::lists::Ls;
 use super::past::{When, only};
 use super::prefix::KeyOrPrefix;
-use super::show;
-use super::{Common, Failure, Output};
+use super::put_warnings::Written;
+use super::{Common, Failure, Output, advice, program, show};
+use api::show_duration;
 use client::{Client, Consistency};
+use files::shell_word;
 
 /// The consistency of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -217,7 +219,8 @@ impl Put {
     /// Prints the revision.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = self.fence.client(common)?;
-        let mut put = client.put(self.key.as_bytes(), self.value()?);
+        let value = self.value()?;
+        let mut put = client.put(self.key.as_bytes(), value.clone());
         if self.if_absent {
             put = put.only_if_absent();
         }
@@ -248,7 +251,29 @@ impl Put {
             let what = if done.created { "created" } else { "written" };
             let prev = done.prev.as_ref().map(|prev| format!(", was {}", show::short(&prev.value)));
             format!("{what} at revision {}{}", done.revision, prev.unwrap_or_default())
-        })
+        })?;
+        let written = Written {
+            key: self.key.as_bytes(),
+            value: &value,
+            content_type: self.content_type.as_deref(),
+            is_piped: self.file.is_none() && self.value.as_ref().is_none_or(|it| it == "-"),
+            replaced_at: done.revision.checked_sub(1).filter(|_| !done.created),
+            command: self.command_without_value(),
+        };
+        written.warn(&client).await;
+        Ok(())
+    }
+
+    fn command_without_value(&self) -> String {
+        let mut words = vec![program().to_owned(), "put".to_owned()];
+        words.extend(advice::connection_options());
+        words.extend(self.ttl.map(|ttl| format!("--ttl {}", show_duration(ttl))));
+        words.extend(self.lease.map(|id| format!("--lease {id}")));
+        words.extend(
+            self.content_type.iter().map(|it| format!("--content-type {}", shell_word(it))),
+        );
+        words.push(shell_word(&self.key));
+        show::text(words.join(" ").as_bytes())
     }
 }
 

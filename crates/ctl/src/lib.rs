@@ -40,6 +40,7 @@ mod plan;
 mod platform;
 mod playground;
 mod prefix;
+mod put_warnings;
 mod quota;
 mod register;
 mod revert;
@@ -173,9 +174,7 @@ impl Common {
         }
         credentials::read_token_file(&mut self)?;
         credentials::read_token_command(&mut self);
-        if self.endpoints.is_empty() && self.context.is_none() {
-            variables::warn_about_ignored();
-        }
+        variables::warn_about_ignored(&self);
         contexts::apply(&mut self)?;
         if let Some(key) = &self.cert_key {
             show::warn_if_exposed(key);
@@ -434,6 +433,12 @@ impl Command {
     }
 
     async fn perform(self, common: &Common, reader: &dyn ArchiveReader) -> Result<(), Failure> {
+        if let Self::Run(run) = &self
+            && credentials::command_failure(common).is_some()
+        {
+            // No node can be asked, but there may be a fallback file.
+            return run.run(common).await;
+        }
         let any =
             if self.needs_one_cluster() { &check_same_cluster(common).await? } else { common };
         if matches!(self, Self::Member(_)) {

@@ -17,7 +17,7 @@ use client::{Client, Cmp, Compare, Entry, Op, Txn};
 /// The default of `limits.txn_bytes`. Lower limits are learned from the server's rejections.
 const TXN_BYTES: usize = 8 << 20;
 /// The most changes that the default `limits.txn_operations` allows.
-const TXN_CHANGES: usize = 512;
+const TXN_CHANGES: usize = 2048;
 /// A generous estimate of a change's JSON without its key, value and content type.
 const OVERHEAD: usize = 256;
 /// How often a transaction is retried whose conflicting key was already deleted again.

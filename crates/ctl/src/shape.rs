@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Failure;
+use super::{Failure, show};
 use api::document::{Value, is_folder_marker};
 use client::Entry;
 use formats::name_keys;
@@ -15,6 +15,10 @@ fn is_empty_or_null(value: &[u8], content_type: &str) -> bool {
     Value::read(value, content_type).is_ok_and(|value| {
         matches!(value, Value::Null) || matches!(value, Value::Map(map) if map.is_empty())
     })
+}
+
+fn parents(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..key.len()).filter(|at| key[*at] == b'/').map(|at| &key[..at])
 }
 
 impl FileShape {
@@ -29,12 +33,26 @@ impl FileShape {
         if self.0.contains_key(&key[..]) || is_folder_marker(key, value) {
             return false;
         }
-        let mut parents = (0..key.len()).filter(|at| key[*at] == b'/').map(|at| &key[..at]);
         let folder = [key, &b"/"[..]].concat();
         let is_map =
             self.0.range(folder.clone()..).next().is_some_and(|it| it.0.starts_with(&folder));
-        parents.any(|parent| self.0.get(parent) == Some(&false))
+        parents(key).any(|parent| self.0.get(parent) == Some(&false))
             || (is_map && !is_empty_or_null(value, content_type))
+    }
+
+    /// Whether a stored key lies below an empty map or a null of the file.
+    pub(super) fn empties(&self, Entry { key, value, .. }: &Entry) -> bool {
+        !self.0.contains_key(&key[..])
+            && !is_folder_marker(key, value)
+            && parents(key).any(|parent| self.0.get(parent) == Some(&true))
+    }
+
+    pub(super) fn warn_about_emptied<'a>(&self, kept: impl IntoIterator<Item = &'a Entry>) {
+        show::warn_about(
+            kept.into_iter().filter(|it| self.empties(it)).map(|it| &it.key),
+            "applications still read this, although the file's section is empty or null; \
+             `mmapctl import --prune` deletes all keys that the file lacks",
+        );
     }
 
     /// Fails if the file displaces one of the keys that would stay.

@@ -1,31 +1,47 @@
-//! Warns about environment variables that look as if they selected the cluster, but are not read.
+//! Warns about environment variables that look like ours, but are not read. The Python and TypeScript
+//! clients have the same rules.
 
-use crate::show;
+use crate::{Common, show};
 
 const ENDPOINTS: &str = "MMAPD_ENDPOINTS";
-const CONTEXT: &str = "MMAPD_CONTEXT";
+const SELECTORS: [&str; 2] = [ENDPOINTS, "MMAPD_CONTEXT"];
+const CREDENTIALS: [&str; 6] = [
+    "MMAPD_TOKEN",
+    "MMAPD_TOKEN_FILE",
+    "MMAPD_TOKEN_COMMAND",
+    "MMAPD_CACERT",
+    "MMAPD_CERT",
+    "MMAPD_KEY",
+];
 
 /// Never prints a value, which may contain a password.
-pub(super) fn warn_about_ignored() {
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy();
-        if let Some(intended) = intended(&name).filter(|it| *it != name && !value.is_empty()) {
-            show::aside(&format!(
-                "warning: {name} is ignored; set {intended} to select the cluster"
-            ));
+pub(super) fn warn_about_ignored(common: &Common) {
+    let has_cluster = !common.endpoints.is_empty() || common.context.is_some();
+    for (name, _) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
+        let name = show::text(name.as_encoded_bytes());
+        let Some(intended) = intended(&name).filter(|it| *it != name) else { continue };
+        let (is_given, purpose) = if SELECTORS.contains(&intended) {
+            (has_cluster, "to select the cluster")
+        } else {
+            (std::env::var_os(intended).is_some(), "instead")
+        };
+        if !is_given {
+            show::aside(&format!("warning: {name} is ignored; set {intended} {purpose}"));
         }
     }
 }
 
 /// Neither the server's variables nor those that Kubernetes injects have one of these names.
 fn intended(name: &str) -> Option<&'static str> {
-    let name = name.to_ascii_uppercase();
-    match name.strip_prefix("MMAPD_").or_else(|| name.strip_prefix("MMAPCTL_"))? {
-        "ENDPOINT" | "ENDPOINTS" | "URL" | "URLS" | "URI" | "URIS" | "ADDR" | "ADDRS"
-        | "ADDRESS" | "HTTP_ADDR" | "HOST" | "HOSTS" | "SERVER" | "SERVERS" | "CLUSTER" => {
-            Some(ENDPOINTS)
-        }
-        "CONTEXT" => Some(CONTEXT),
-        _ => None,
+    let name = name.to_ascii_uppercase().replacen("MMAPCTL_", "MMAPD_", 1);
+    if let Some(
+        "URL" | "URLS" | "URI" | "URIS" | "ADDR" | "ADDRS" | "ADDRESS" | "HTTP_ADDR" | "HOST"
+        | "HOSTS" | "SERVER" | "SERVERS" | "CLUSTER",
+    ) = name.strip_prefix("MMAPD_")
+    {
+        return Some(ENDPOINTS);
     }
+    let letters = name.replace('_', "");
+    let is_near = |known: &&str| strsim::osa_distance(&known.replace('_', ""), &letters) <= 1;
+    SELECTORS.into_iter().chain(CREDENTIALS).find(is_near)
 }

@@ -62,7 +62,13 @@ fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
     let with_pruned_role = json!({"bindings": {"ci:web": jwt::binding("web", "ci:web")}});
     let issuer = |fields: &str| format!(r#"{{"issuers": {{"ci": {{"audience": "a"{fields}}}}}}}"#);
     let role = |right: &str| format!(r#"{{"roles": {{"a": {{"rights": [{right}]}}}}}}"#);
+    let groups = |second: &str| {
+        let claims = format!(r#"{{"/groups": "ops", "/groups": "{second}"}}"#);
+        format!(r#"{{"bindings": {{"a": {{"issuer": "ci", "claims": {claims}}}}}}}"#)
+    };
+    assert!(apply(&groups("ops"), &["--dry-run"]).status.success());
     for (content, message) in [
+        (groups("staff"), "claim \"/groups\" is given twice"),
         (String::new(), "a JSON object"),
         ("{\"roles\": {".into(), "invalid JSON"),
         ("[]".into(), "a JSON object"),

@@ -6,6 +6,7 @@ use std::process::{Output, Stdio};
 use serde_json::{Value as Json, json};
 
 use super::support::process::Cluster;
+use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, text};
 use crate::archive::has;
 
@@ -82,7 +83,11 @@ fn displaced_keys_are_deleted_only_with_prune() {
     let mut before = json!({"a": {"b": 1}});
     store(&ctl, "import", before.to_string());
     for empty in [r#"{"a": null}"#, r#"{"a": {}}"#, r#"{"a": {"b": 1}}"#] {
-        store(&ctl, "import", empty);
+        for command in ["import", "import --check", "load --typed --overwrite"] {
+            let warning = store(&ctl, command, empty);
+            let warns = warning.contains(r#""app/a/b": "#) && warning.contains("--prune");
+            assert_eq!(warns, !empty.contains('b'), "{command} {empty}: {warning}");
+        }
         assert_eq!(exported(&ctl), before);
     }
     for (file, displaced) in [
@@ -109,17 +114,17 @@ fn a_file_is_one_revision_or_the_command_says_that_it_does_not_fit() {
     let file =
         |count, value: u32| (0..count).map(|nth| (format!("k{nth}"), value)).collect::<Json>();
     for (value, command) in [(1, "import"), (2, "load --typed --overwrite")] {
-        assert_eq!(store(&ctl, command, file(512, value).to_string()), "");
+        assert_eq!(store(&ctl, command, file(2048, value).to_string()), "");
         let keys = ctl.json_lines(&["ls", "app/"]);
         assert!(keys.iter().all(|it| it["mod_revision"] == keys[0]["mod_revision"]), "{command}");
     }
-    let large = file(513, 3).to_string();
+    let large = file(2049, 3).to_string();
     has(&store(&ctl, "import --dry-run", &large), "do not fit");
     let rejected = feed(&ctl, "import", &large);
     assert_eq!(rejected.status.code(), FAILURE);
     has(&text(&rejected.stderr), "limits.txn_operations");
     has(&text(&rejected.stderr), "apply --typed");
-    assert_eq!(exported(&ctl), file(512, 2));
+    assert_eq!(exported(&ctl), file(2048, 2));
 
     let split = text(&feed(&ctl, "apply --typed -o=json", &large).stdout);
     let summary: Json = serde_json::from_str(split.lines().last().unwrap()).unwrap();
@@ -127,9 +132,9 @@ fn a_file_is_one_revision_or_the_command_says_that_it_does_not_fit() {
     assert!(revisions.len() > 1, "{summary}");
     let undone = ctl.command(&["undo"]).args(revisions.iter().map(Json::to_string)).output();
     assert!(undone.unwrap().status.success());
-    assert_eq!(exported(&ctl), file(512, 2));
+    assert_eq!(exported(&ctl), file(2048, 2));
     has(&store(&ctl, "load --typed --overwrite", &large), "not atomic");
-    assert_eq!(exported(&ctl), file(513, 3));
+    assert_eq!(exported(&ctl), file(2049, 3));
 }
 
 #[test]
@@ -170,4 +175,37 @@ fn concurrent_imports_of_different_keys_do_not_mix() {
     store(&ctl, "import", r#"{"a": 0, "b": 1}"#);
     assert_eq!(slow.wait_with_output().unwrap().status.code(), PRECONDITION);
     assert_eq!(exported(&ctl), json!({"a": 0, "b": 1}));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the options of Linux's `script`")]
+fn import_hides_secrets_outside_a_terminal() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let stored = json!({
+        "DB_PASSWORD": "hunter1", "apiKey": "hunter1", "tls": {"private_key": "hunter\nhunter1\r@@ hunter"},
+        "secrets": {"host": "db1"}, "old-token": "hunter1",
+    });
+    store(&ctl, "import", stored.to_string());
+    let file = stored.to_string().replace('1', "2").replace("old-", "new-");
+    let printed = text(&feed(&ctl, "import --check --prune", &file).stdout);
+    has(&printed, "update app/DB_PASSWORD\n  @@ -1 +1 @@\n  -(hidden)\n  +(hidden)\n");
+    assert!(printed.contains("  -db1\n") && !printed.contains("hunter"), "{printed}");
+    has(&text(&feed(&ctl, "apply --typed --dry-run", &file).stdout), "-hunter1");
+    let path = cluster.nodes[0].dir.join("app.json");
+    std::fs::write(&path, file).unwrap();
+    has(&on_terminal(&ctl, &format!("import {} --prefix=app", path.display())), "-hunter1");
+}
+
+#[test]
+fn an_env_file_with_mixed_case_names_gets_a_hint() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    assert_eq!(store(&ctl, "import --format=env", "HTTP_PROXY=1"), "");
+    has(&store(&ctl, "import --format=env", "http_proxy=2"), "--keep-case");
+    has(&ctl.fails(&["run", "--prefix=app", "--", "env"]).1, "--keep-case");
+    assert_eq!(
+        ctl.says(&["run", "--prefix=app", "--keep-case", "--", "printenv", "http_proxy"]),
+        "2\n"
+    );
 }

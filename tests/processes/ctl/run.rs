@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::import::store;
 use super::support::process::{Cluster, wait};
-use super::{Ctl, FAILURE, NOT_FOUND, UNAVAILABLE, text};
+use super::{Ctl, FAILURE, NOT_FOUND, UNAVAILABLE, USAGE, text};
 use crate::accounts::set_tokens;
 use crate::archive::has;
 
@@ -114,6 +114,14 @@ fn an_outage_starts_the_newest_copy_but_a_rejected_token_starts_nothing() {
 
     cluster.nodes[2].kill();
     has(&text(&starts_with("new").stderr), "from the fallback file");
+    let without_token = |options: &[&str]| {
+        let args = [&["run", "--prefix=app"], options, &["--", "printenv", "A"]].concat();
+        ctl.command(&args).env("MMAPD_TOKEN_COMMAND", "false").output().unwrap()
+    };
+    let started = without_token(&[&fallback]);
+    assert_eq!(started.stdout, b"new\n");
+    has(&text(&started.stderr), "the token command failed");
+    assert_eq!(without_token(&[]).status.code(), USAGE);
     let other = run(&ctl, &[&options[..], &["--prefix=more"]].concat(), ":");
     assert_eq!(other.status.code(), UNAVAILABLE);
     has(&text(&other.stderr), "other prefixes");

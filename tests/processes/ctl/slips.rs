@@ -32,6 +32,8 @@ fn an_ignored_variable_is_named_unless_the_cluster_was_selected() {
         ("MMAPD_ENDPOINT", "MMAPD_ENDPOINTS"),
         ("mmapd_endpoints", "MMAPD_ENDPOINTS"),
         ("MMAPCTL_CONTEXT", "MMAPD_CONTEXT"),
+        ("MMAPD_CONTEX", "MMAPD_CONTEXT"),
+        ("MMPAD_ENDPOINTS", "MMAPD_ENDPOINTS"),
     ] {
         let slip = (name, "secret");
         let warning = stderr("ls", &[slip, ("MMAPD_ENDPOINTS", " ")]);
@@ -40,6 +42,14 @@ fn an_ignored_variable_is_named_unless_the_cluster_was_selected() {
         assert_eq!(stderr("ls --context=production", &[slip]), "");
         assert_eq!(stderr("ls", &[slip, ("MMAPD_ENDPOINTS", url)]), "");
     }
+    for (name, intended) in [("MMAPD_CA_CERT", "MMAPD_CACERT"), ("MMAP_TOKEN", "MMAPD_TOKEN")] {
+        let warning = stderr("ls --context=production", &[(name, "secret")]);
+        assert!(warning.contains(&format!("{name} is ignored; set {intended} ")), "{warning}");
+    }
+    assert_eq!(
+        stderr("ls", &[("MMAPD_TOKEN2", "a"), ("MMAPD_TOKEN", "b"), ("MMAPD_PORT", "1")]),
+        ""
+    );
     let others = [("MMAPD_URL", ""), ("MMAPD_SERVICE_HOST", "a"), ("MMAPD_CLUSTER__NAME", "a")];
     assert_eq!(stderr("ls", &others), "");
 }

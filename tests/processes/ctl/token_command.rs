@@ -131,3 +131,9 @@ fn token_rotate_says_when_it_ends_the_saved_login() {
         "context \"work\" has the old secret",
     );
 }
+
+#[test]
+fn a_sign_in_may_take_longer_than_a_request() {
+    let variables = [("MMAPD_TOKEN_COMMAND", "sleep 31; echo admin")];
+    Person::new().run(&["login"], &variables, "logged in as admin");
+}

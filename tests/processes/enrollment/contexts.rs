@@ -44,3 +44,28 @@ fn a_context_learns_new_members_and_forgets_removed_ones() {
         (endpoints(&site, 0) == json!(urls[1..3])).then_some(())
     });
 }
+
+#[test]
+fn a_login_with_a_ca_file_learns_the_members_unless_it_names_a_load_balancer() {
+    let mut site = Site::new().bootstrap(3, "--extra-host localhost");
+    site.wait_for_voters(&[1, 2, 3]);
+    site.ok("mmapctl role set jobs --prefix jobs/; mmapctl token create cron --role jobs >token");
+    let login = |name: &str, url: &str| {
+        let options = "--cacert 0/data/tls/ca.pem --token $(cat token)";
+        let printed = site.ok(&format!("mmapctl login {name} --endpoint {url} {options} 2>&1"));
+        let contexts = site.json("mmapctl context list");
+        let saved = contexts.as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+        (saved["endpoints"].clone(), printed.contains("warning: saved only one endpoint"))
+    };
+    let alias = format!("https://localhost:{}", site.places[0].1.port());
+    assert_eq!(login("balanced", &alias), (json!([alias]), true));
+    let urls = [1, 0, 2].map(|machine| format!("https://{}", site.places[machine].1));
+    assert_eq!(login("cron", &urls[0]), (json!(urls), false));
+
+    site.ok("mmapctl login");
+    let status =
+        site.ok(&format!("mmapctl status -o json --token {}", site.printed(0, "mmapd_")[0]));
+    assert!(status.contains(&urls[0]) && !status.contains(&urls[1]), "{status}");
+    site.nodes[1].kill();
+    assert_eq!(site.ok("mmapctl lock run jobs/report -- echo ran"), "ran");
+}

@@ -9,9 +9,21 @@ use crate::show;
 /// After this time the search for the shortest diff settles for a longer one.
 const SEARCH: Duration = Duration::from_millis(500);
 
+/// Parts of the names of secrets, in lower case and without separators.
+const SECRET_WORDS: [&str; 7] =
+    ["password", "passwd", "secret", "token", "credential", "apikey", "privatekey"];
+
+/// Whether the last part of a key suggests that its value is a secret.
+pub(super) fn names_secret(key: &[u8]) -> bool {
+    let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let name = name.replace("_key", "key").replace("-key", "key").replace(".key", "key");
+    SECRET_WORDS.iter().any(|word| name.contains(word))
+}
+
 /// The hunks of a unified diff, indented, or the sizes if a value is binary. Unlike a file, a
 /// setting is not expected to end with a newline.
-pub(super) fn unified(old: &[u8], new: &[u8], is_file: bool) -> String {
+pub(super) fn unified(old: &[u8], new: &[u8], is_file: bool, is_hidden: bool) -> String {
     let Some((old_text, new_text)) = as_text(old).zip(as_text(new)) else {
         let [old, new] = [old, new].map(|value| show::size(value.len() as u64));
         return format!("  binary, {old} -> {new}\n");
@@ -19,7 +31,11 @@ pub(super) fn unified(old: &[u8], new: &[u8], is_file: bool) -> String {
     let diff = TextDiff::configure().timeout(SEARCH).diff_lines(old_text, new_text);
     let hint = is_file || old.ends_with(b"\n") || new.ends_with(b"\n");
     let hunks = diff.unified_diff().missing_newline_hint(hint).to_string();
-    hunks.split_terminator('\n').map(|line| format!("  {}\n", visible(line))).collect()
+    let shown = |line: &str| match line.chars().next() {
+        Some(sign @ ('+' | '-' | ' ')) if is_hidden => format!("  {sign}(hidden)\n"),
+        _ => format!("  {}\n", visible(line)),
+    };
+    hunks.split_terminator('\n').map(shown).collect()
 }
 
 fn as_text(value: &[u8]) -> Option<&str> {

@@ -93,11 +93,13 @@ impl Loader<'_> {
             settings.iter().map(|it| (it.key.clone(), &*it.value, &*it.content_type)),
         );
         let prefix = self.options.prefix.as_deref().unwrap_or_default();
-        let (mut stored, mut displaced) = (self.client.list().prefix(prefix).items(), Vec::new());
+        let (mut stored, mut affected) = (self.client.list().prefix(prefix).items(), Vec::new());
         while let Some(entry) = stored.next().await.map_err(Failure::of_read)? {
-            displaced.extend(shape.displaces(&entry).then_some(entry));
+            affected.extend((shape.displaces(&entry) || shape.empties(&entry)).then_some(entry));
         }
-        shape.check(&displaced)
+        shape.check(&affected)?;
+        shape.warn_about_emptied(&affected);
+        Ok(())
     }
 
     fn is_unchanged(&self, key: &Exported, stored: &Entry) -> bool {

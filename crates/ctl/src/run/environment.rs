@@ -22,7 +22,7 @@ const VARIABLE_MAX: usize = 128 << 10;
 #[derive(Args, Debug)]
 #[group(skip)]
 pub(super) struct Naming {
-    /// Replace each slash with this; .NET and pydantic-settings use __.
+    /// Replace each slash with this; pydantic-settings uses __.
     #[arg(long, value_name = "TEXT", default_value = "_", value_parser = parse_separator)]
     separator: String,
     /// Do not convert names to upper case.
@@ -71,11 +71,13 @@ impl Naming {
     ) -> Result<BTreeMap<String, &'a Entry>, Failure> {
         let mut variables = BTreeMap::new();
         for entry in snapshot.below(prefix) {
-            let name = self.name(&entry.key[prefix.len()..]);
+            let name = self.name(&entry.key[prefix.len()..], self.keep_case);
             if let Some(other) = variables.insert(name.clone(), entry) {
                 let keys = name_keys([&other.key, &entry.key]);
+                let [one, other] = [entry, other].map(|it| self.name(&it.key, true));
+                let option = if one == other { "" } else { "pass --keep-case, or " };
                 return Err(Failure::other(format!(
-                    "{keys}: both keys would set {name}; rename one"
+                    "{keys}: both keys would set {name}; {option}rename one"
                 )));
             }
         }
@@ -85,10 +87,10 @@ impl Naming {
         Ok(variables)
     }
 
-    fn name(&self, path: &[u8]) -> String {
+    fn name(&self, path: &[u8], keep_case: bool) -> String {
         let name = String::from_utf8_lossy(path)
             .replace(|it: char| it != '/' && !it.is_ascii_alphanumeric(), "_");
-        let name = if self.keep_case { name } else { name.to_ascii_uppercase() };
+        let name = if keep_case { name } else { name.to_ascii_uppercase() };
         name.replace('/', &self.separator)
     }
 }

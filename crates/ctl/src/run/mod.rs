@@ -26,6 +26,8 @@ The key db/host below a prefix becomes DB_HOST. Values are never quoted or expan
 unsets its variable. PATH, HOME, LD_*, DYLD_* and MMAPD_* are skipped. The command replaces this
 process, and does not see later changes.
 
+.NET would miss dotted names and lists in these variables. Give it a file from `mmapctl export`.
+
 Without a quorum, the command starts with the newest copy that a node or the fallback file has.
 
 If the command does not start, the exit code is 1 (invalid keys, or access denied), 3 (a prefix has

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::endpoints::node_clients;
-use crate::{Common, Failure, show};
+use crate::{Common, Failure, credentials, show};
 use api::document::is_folder_marker;
 use client::{Client, ConnectFailure, Consistency, Entry, Error, url_without_user};
 
@@ -17,6 +17,7 @@ const QUORUM_WAIT: Duration = Duration::from_secs(3);
 const STALE_WAIT: Duration = Duration::from_secs(1);
 /// The pause between rounds.
 const PAUSE: Duration = Duration::from_millis(250);
+const FILE: &str = "the fallback file";
 
 #[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct Snapshot {
@@ -49,6 +50,11 @@ pub(super) async fn read(
     prefixes: &[Bytes],
     saved: Option<&Snapshot>,
 ) -> Result<Snapshot, Failure> {
+    // An outage of the network also affects the token's issuer.
+    if let Some((error, saved)) = credentials::command_failure(common).zip(saved) {
+        warn_of_stale(saved, FILE, &error);
+        return Ok(saved.clone());
+    }
     let deadline = Instant::now() + common.timeout();
     // The client gives up first, so that its error names the cause.
     let retry_timeout = (QUORUM_WAIT - PAUSE).min(common.timeout());
@@ -64,13 +70,9 @@ pub(super) async fn read(
         let newest = newest_stale(common, prefixes)
             .await?
             .filter(|(_, node)| !saved.is_some_and(|file| file.is_newer_than(node)))
-            .or_else(|| Some(("the fallback file".into(), saved?.clone())));
+            .or_else(|| Some((FILE.into(), saved?.clone())));
         if let Some((source, snapshot)) = newest {
-            show::aside(&format!(
-                "warning: starting with revision {} from {source}, which may be stale; \
-                 reading from a quorum failed: {error}",
-                snapshot.revision
-            ));
+            warn_of_stale(&snapshot, &source, &error);
             return Ok(snapshot);
         }
         if Instant::now() >= deadline {
@@ -83,6 +85,14 @@ pub(super) async fn read(
         }
         sleep(PAUSE).await;
     }
+}
+
+fn warn_of_stale(snapshot: &Snapshot, source: &str, error: &Error) {
+    show::aside(&format!(
+        "warning: starting with revision {} from {source}, which may be stale; \
+         reading from a quorum failed: {error}",
+        snapshot.revision
+    ));
 }
 
 /// Whether a stale copy may stand in. It never does for a rejected caller.

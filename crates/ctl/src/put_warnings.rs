@@ -1,0 +1,117 @@
+//! Warns after a `put` whose value applications will probably read differently than its author meant.
+//! No message contains the value.
+
+use tokio::time::timeout;
+
+use super::{ATTEMPT, show};
+use api::document::Value;
+use client::{CallerRight, Client};
+
+/// A longer value is not taken for a setting, and is neither parsed nor downloaded.
+const SETTING_MAX: u64 = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Type {
+    Null,
+    Boolean,
+    Number,
+    String,
+    List,
+    Map,
+}
+
+impl Type {
+    fn of(value: &[u8], content_type: &str) -> Result<Self, &'static str> {
+        Ok(match Value::read(value, content_type)? {
+            Value::Null => Self::Null,
+            Value::Literal(raw) if raw.get().starts_with(['t', 'f']) => Self::Boolean,
+            Value::Literal(_) => Self::Number,
+            Value::Text(_) => Self::String,
+            Value::List(_) => Self::List,
+            Value::Map(_) => Self::Map,
+        })
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Boolean => "a Boolean",
+            Self::Number => "a number",
+            Self::String => "a string",
+            Self::List => "a list",
+            Self::Map => "a map",
+        }
+    }
+}
+
+/// A successful `put`.
+pub(super) struct Written<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) value: &'a [u8],
+    pub(super) content_type: Option<&'a str>,
+    pub(super) is_piped: bool,
+    /// The last revision of the replaced value, if there was one.
+    pub(super) replaced_at: Option<u64>,
+    /// The command line that repeats the write, without the value.
+    pub(super) command: String,
+}
+
+impl Written<'_> {
+    pub(super) async fn warn(&self, client: &Client) {
+        let Self { key, value, command, .. } = self;
+        if value.len() as u64 > SETTING_MAX || str::from_utf8(value).is_err() {
+            return;
+        }
+        let new = match Type::of(value, self.content_type.unwrap_or_default()) {
+            Ok(new) => new,
+            Err(why) => return show::warn_about([key], why),
+        };
+        let is_one_line = value.strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n'));
+        if self.is_piped && is_one_line && !matches!(new, Type::List | Type::Map) {
+            let remedy = format!("to store it without one, run: printf %s VALUE | {command}");
+            show::warn_about([key], &format!("the value ends with a newline; {remedy}"));
+        }
+        // A content type states the intent, and null is a placeholder for any type.
+        if self.content_type.is_none()
+            && let Ok(Some(old)) = timeout(ATTEMPT, self.replaced_type(client)).await
+            && old != new
+            && old != Type::Null
+        {
+            let remedy = match old {
+                Type::String => "VALUE --content-type text/plain",
+                Type::Boolean => "VALUE --content-type application/json  # true or false",
+                Type::Null | Type::Number | Type::List | Type::Map => {
+                    "JSON --content-type application/json"
+                }
+            };
+            let (old, new) = (old.name(), new.name());
+            let why = format!("the value was {old}, and now reads as {new}");
+            show::warn_about([key], &format!("{why}; to keep its type, run: {command} {remedy}"));
+        }
+    }
+
+    async fn replaced_type(&self, client: &Client) -> Option<Type> {
+        let read = client.get(self.key).at_revision(self.replaced_at?).raw().part(0..SETTING_MAX);
+        // A denied read would appear in the audit log.
+        client.whoami().await.ok()?.rights.iter().find(|it| allows_reading(it, self.key))?;
+        match read.await {
+            Ok(old) => {
+                let old = old.filter(|it| it.meta.size <= SETTING_MAX)?;
+                Type::of(&old.bytes, &old.meta.content_type).ok()
+            }
+            // The value was empty.
+            Err(error) => error.is("range-not-satisfiable").then_some(Type::String),
+        }
+    }
+}
+
+/// Ignores a permission whose scope is not UTF-8.
+fn allows_reading(right: &CallerRight, key: &[u8]) -> bool {
+    let binary = [&right.key_b64, &right.prefix_b64, &right.start_b64, &right.end_b64];
+    right.verbs.iter().any(|verb| verb == "read")
+        && binary.into_iter().all(Option::is_none)
+        && right.key.as_ref().is_none_or(|it| key == it.as_bytes())
+        && right.prefix.as_ref().is_none_or(|it| key.starts_with(it.as_bytes()))
+        && right.start.as_ref().is_none_or(|it| key >= it.as_bytes())
+        && right.end.as_ref().is_none_or(|it| key < it.as_bytes())
+}

@@ -1,0 +1,83 @@
+//! What `mmapctl put` says about a value that applications will probably misread.
+
+use serde_json::json;
+
+use super::import::store;
+use super::support::process::Cluster;
+use super::support::programs::shell;
+use super::support::timing::no_pauses;
+use super::{Ctl, text};
+use crate::archive::has;
+
+/// Returns the warnings.
+fn put(ctl: &Ctl, args: &[&str], input: &str) -> String {
+    let done = ctl.with_input(&[&["put"], args].concat(), input.as_bytes());
+    assert!(done.status.success(), "{args:?}: {}", text(&done.stderr));
+    text(&done.stderr)
+}
+
+#[test]
+fn a_changed_type_gets_a_command_that_restores_it() {
+    // `put` gives up on the old value after a few seconds.
+    no_pauses();
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let endpoint = format!("--endpoint={}", ctl.endpoints[0]);
+    for (old, typed, corrected, meant) in [
+        (json!(true), "False", "false", json!(false)),
+        (json!("initial"), "918273645", "918273645", json!("918273645")),
+        (json!(""), "918273645", "918273645", json!("918273645")),
+        (json!(0.5), "0.750", "0.750", json!(0.75)),
+        (json!([1]), "1,2", "'[1,2]'", json!([1, 2])),
+    ] {
+        store(&ctl, "import", json!({"it's": old}).to_string());
+        let warning = put(&ctl, &["app/it's", typed, &endpoint], "");
+        assert!(warning.lines().count() == 1 && !warning.contains(typed), "{warning}");
+        assert_eq!(ctl.says(&["get", "app/it's"]), typed);
+        let command = warning.split_once("run: ").expect("a command").1;
+        let command = command.replace("VALUE", corrected).replace("JSON", corrected);
+        assert_eq!(text(&shell(&cluster.nodes[0].dir, &command).output().unwrap().stderr), "");
+        assert_eq!(ctl.json(&["export", "app"])["it's"], meant);
+    }
+    has(&put(&ctl, &["a", "False", "--content-type=application/json"], ""), "not valid JSON");
+}
+
+#[test]
+fn an_ordinary_edit_is_silent_and_a_piped_line_is_not() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    for (old, new) in [
+        (json!(true), "false"),
+        (json!(1), "2.5"),
+        (json!("a"), "1.10"),
+        (json!("a"), "two\nlines\n"),
+        (json!(null), "a"),
+        (json!([]), "[1]\n"),
+    ] {
+        store(&ctl, "import", json!({"a": old}).to_string());
+        assert_eq!(put(&ctl, &["app/a"], new), "", "{old} to {new}");
+    }
+    for line in ["hunter2\n", "hunter2\r\n"] {
+        let warning = put(&ctl, &["password", "--ttl=1h"], line);
+        has(&warning, "printf %s VALUE | mmapctl put --ttl 1h password\n");
+        assert!(!warning.contains("hunter2") && ctl.says(&["get", "password"]) == line);
+    }
+}
+
+#[test]
+fn a_caller_who_may_only_write_attempts_no_read() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    ctl.says(&["role", "set", "drop", "--verbs=write", "--all"]);
+    ctl.says(&["role", "grant", "drop", "--verbs=read", "--prefix=other/"]);
+    let [admin, writer] = ["root", "drop"].map(|role| {
+        format!("--token={}", ctl.says(&["token", "create", role, "--role", role]).trim())
+    });
+    ctl.says(&["auth", "enable", &admin]);
+    for value in ["true", "False"] {
+        assert_eq!(put(&ctl, &["a", value, &writer], ""), "");
+    }
+    ctl.says(&["auth", "disable", &admin]);
+    let metrics = cluster.nodes[0].client().get("/metrics").unwrap().text();
+    assert!(metrics.contains(r#""201""#) && !metrics.contains(r#""403""#), "{metrics}");
+}
