@@ -148,7 +148,7 @@ fn a_refusal_has_the_words_of_etcd_and_changes_nothing() {
         ("kv/range", json!({"key": "a", "revision": 999}), "400 11 etcdserver: mvcc: required"),
         ("kv/range", all.clone(), "429 8 mmapd: the response is larger than etcd.answer_bytes"),
         ("kv/txn", json!({"success": [write, write]}), "400 3 etcdserver: duplicate key"),
-        ("kv/txn", json!({"compare": vec![&all; 1025]}), "400 3 etcdserver: too many operations"),
+        ("kv/txn", json!({"compare": vec![&all; 4097]}), "400 3 etcdserver: too many operations"),
         ("kv/txn", deep, "400 3 etcdserver: too many operations"),
         (
             "kv/txn",

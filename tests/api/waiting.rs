@@ -190,10 +190,10 @@ fn the_parts_of_a_transaction_are_counted_before_they_are_decoded() {
     let client = prompt_client(&cluster.nodes[0]);
     for (txn, status, text) in [
         // Decoding would reject the unknown field.
-        (json!({"if": vec![json!({"x": 1}); 2000]}), 422, "2000"),
-        (json!({"if": [{"key": "a", "value": vec![0; 100_000]}]}), 400, "too many fields"),
+        (json!({"if": vec![json!({"x": 1}); 8000]}), 422, "8000"),
+        (json!({"if": [{"key": "a", "value": vec![0; 400_000]}]}), 400, "too many fields"),
         (json!({"if": [{"key": "a", "value": "\",[{\\".repeat(100_000)}]}), 200, "false"),
-        (json!({"if": vec![json!({"key": "a", "exists": false}); 1024]}), 200, "true"),
+        (json!({"if": vec![json!({"key": "a", "exists": false}); 4096]}), 200, "true"),
     ] {
         let (got, body) = client.ask("POST", "/v1/txn", txn.to_string());
         assert!(got == status && String::from_utf8_lossy(&body).contains(text), "{body:?}");

@@ -133,6 +133,31 @@ fn reads_overwrites_and_compactions_read_little_more_than_their_values() {
 }
 
 #[test]
+fn readers_fetch_the_pages_of_the_largest_transaction() {
+    let changes = settings::Config::default().limits.txn_operations / 2;
+    let overwrite = |node: &Node, value: &str| {
+        let keys = || (0..changes).map(|number| format!("{number:04}"));
+        let txn = json!({
+            "if": keys().map(|key| json!({"key": key, "exists": value.is_empty()})).collect::<Vec<_>>(),
+            "then": keys().map(|key| json!({"put": {"key": key, "value": value}})).collect::<Vec<_>>(),
+        });
+        let reply = node.client().ask("POST", "/v1/txn", &[], txn.to_string().as_bytes()).unwrap();
+        assert_eq!(reply.json()["succeeded"], true, "{}", reply.text());
+    };
+    let mut cluster = Cluster::start(1, "[limits]\nmemory = '160MiB'\n");
+    let node = &mut cluster.nodes[0];
+    overwrite(node, &"v".repeat(3000));
+    let Some(()) = restart_cold(node) else { return };
+    let count = |name| metric(node.addr, name).unwrap_or_default();
+    let (misses, faults) =
+        (r#"mmapd_mmap_cache_misses_total{by="entry"}"#, "mmapd_mmap_major_faults_total");
+    let before = (count(misses), count(faults));
+    overwrite(node, "");
+    // A fault blocks the core, and with it the heartbeats.
+    assert!(count(misses) > before.0 && count(faults) - before.1 < f64::from(changes / 20));
+}
+
+#[test]
 fn a_cached_read_passes_more_uncached_ones_than_there_are_readers() {
     no_pauses();
     let mut cluster = Cluster::start(1, "[limits]\nmemory = '160MiB'\n");

@@ -28,7 +28,7 @@ use crate::support::process::{
 const LONGEST: usize = 8 << 20;
 const LONG_VALUES: usize = 16;
 /// The default of `limits.txn_operations`, less one for a write.
-const STEPS: usize = 1023;
+const STEPS: usize = 4095;
 /// No node may need more memory, beside that of its files.
 const MEMORY: u64 = 250 << 20;
 /// How many clients send the same request at once.

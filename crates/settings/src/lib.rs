@@ -1140,7 +1140,7 @@ impl Default for Limits {
             in_flight_bytes: 64 << 20,
             pinned_bytes: 64 << 20,
             list_items: 1000,
-            txn_operations: 1024,
+            txn_operations: 4096,
             txn_bytes: 8 << 20,
             watches: 131_072,
             request_timeout: Duration::from_secs(5),
