@@ -6,6 +6,7 @@ use std::path::Path;
 
 use archive::Destination;
 
+use super::managed::CONFIG_FILE;
 use super::{audit, open_files};
 use crate::exit::{Exit, Fatal};
 use replica::node::bootstrap::{StartupAction, StartupError, startup_action};
@@ -36,7 +37,21 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         .into_iter()
         .chain(identity)
         .chain(small_map(&config.storage))
+        .chain(ignored_config_file(config))
         .collect()
+}
+
+/// `mmapd init` and a plain `mmapd` have the same default directory.
+fn ignored_config_file(config: &Config) -> Option<String> {
+    let dir = store::disk::parent(&config.storage.db);
+    let file = dir.join(CONFIG_FILE);
+    (!config.tls.is_on() && file.is_file() && dir.join("tls/roster.json").is_file()).then(|| {
+        format!(
+            "`mmapd init` or `join` has set up this data, but these settings lack its address and \
+             TLS; start the node with `mmapd --config {}`",
+            files::shell_word(&file)
+        )
+    })
 }
 
 /// A backup, a snapshot or a defragmentation keeps the old pages of all keys while they change.

@@ -383,3 +383,39 @@ fn a_replaced_machine_that_returns_is_a_stranger() {
     is_written(&cluster.nodes[0], "a", "2");
     wait("the new one follows", || (new.client().read("a").ok()?.text() == "2").then_some(()));
 }
+
+#[test]
+fn a_single_node_with_data_rejects_a_member_list_until_its_members_have_joined() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = [free_port(), free_port()];
+    let [first_url, second_url] = ports.map(|port| format!("http://127.0.0.1:{port}"));
+    let list = format!("--peer=1={first_url} --peer=2={second_url}");
+    let node = |id: u64, options: &str| {
+        let port = ports[usize::from(id == 2)];
+        let line = format!("--id={id} --port={port} {options}");
+        let args: Vec<_> = line.split_whitespace().collect();
+        let mut node = Node::new(id, port, &dir.path().join(id.to_string()), &args);
+        node.spawn();
+        node
+    };
+    let mut first = node(1, "");
+    is_written(&first, "a", "1");
+    assert_eq!(node(1, &format!("{list} --check-config")).exit_code(), Some(78));
+    first.kill();
+    let mut listed = node(1, &list);
+    assert_eq!(listed.exit_code(), Some(78));
+    assert!(listed.log_tail().contains(&format!("--join {first_url}")), "{}", listed.log_tail());
+
+    first.start();
+    let mut second = node(2, &list);
+    waits_for(&second, "--join");
+    assert!(!second.log_tail().contains("volume"), "{}", second.log_tail());
+    second.kill();
+    let second = node(2, &format!("--join={first_url}"));
+    is_written(&second, "b", "1");
+    // Only the log has the new membership.
+    first.kill();
+    let listed = node(1, &list);
+    is_written(&listed, "c", "1");
+    assert_eq!(listed.client().read("a").unwrap().text(), "1");
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::extra_hosts::ExtraHostArgs;
 use super::first_member::{TIMEOUT, check_alone, enroll, has_peers, start_alone};
-use super::instructions::{Created, TokenFile};
+use super::instructions::{Created, TokenFile, explain_directory};
 use super::setup::{Setup, SetupArgs};
 use super::systemd::{self, Service};
 use crate::cli::offline::rollback::Rollback;
@@ -71,12 +71,13 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         return Err(conflict("--admin-token-file names a file of the node; choose another"));
     }
     let token_file = path.map(|path| TokenFile::open(path, &mut setup.rollback())).transpose()?;
-    let created = block_on(async {
+    let (created, keys) = block_on(async {
         let node = start_alone(&config).await?;
         config.cluster.id = node.handle().cluster_id();
         let created = create(args, &setup, &node.handle()).await;
+        let keys = node.handle().stale_view().keys();
         node.stop().await?;
-        created
+        Ok((created?, keys))
     })?;
     // If the secrets cannot be delivered, the next run must create new ones.
     if args.report_to_parent {
@@ -89,6 +90,7 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         file.write(&created.admin_token)?;
     }
     setup.write_config(&config)?;
+    explain_directory(&setup, keys);
     Ok(setup.sources())
 }
 

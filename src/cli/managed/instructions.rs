@@ -5,6 +5,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::setup::Setup;
+use super::systemd;
 use crate::cli::offline::rollback::Rollback;
 use crate::cli::output::print;
 use crate::exit::Fatal;
@@ -68,6 +70,20 @@ impl Created {
         };
         print(&format!("Created cluster {cluster}.\n{steps}"))
     }
+}
+
+/// Says on standard error that the directory's `keys` were kept, and how to restart its node.
+pub(super) fn explain_directory(setup: &Setup<'_>, keys: u64) {
+    if keys > 0 {
+        let dir = shell_word(&setup.dir);
+        ctl::show::aside(&format!("the cluster keeps the existing keys in {dir} ({keys} in all)"));
+    }
+    let command = if systemd::is_state_directory(&setup.dir) {
+        "systemctl restart mmapd".to_owned()
+    } else {
+        format!("mmapd --config {}", shell_word(setup.config_path()))
+    };
+    ctl::show::aside(&format!("to restart this node later, run: {command}"));
 }
 
 fn join_options(has_systemd: bool) -> &'static str {

@@ -33,7 +33,8 @@ pub enum BootstrapReply {
 
 impl BootstrapReply {
     /// The member's final state, if it has completed its bootstrap.
-    fn completed(&self) -> Option<&InitialMember> {
+    #[must_use]
+    pub fn completed(&self) -> Option<&InitialMember> {
         let Self::InitialMember(member) = self else { return None };
         member.bootstrapped.then_some(member)
     }

@@ -25,6 +25,7 @@ pub use recovery::{
     DraftRecovery, is_survivor, recover, recovery_hint, recovery_report, until_recovery,
 };
 
+use super::offline::has_only_run_alone;
 use super::options::cluster_settings;
 use super::random::random_u64;
 use crate::peers::{self, Asked, BootstrapClient, JoinError, JoinRequest};
@@ -195,8 +196,23 @@ impl Waiting {
 
 /// Chooses the startup action from the files and the settings.
 pub fn startup_action(dir: &DataDir, config: &Config) -> Result<StartupAction, StartupError> {
-    engine::data_dir::startup_action(&dir.inspect()?, &cluster_settings(config), random_u64())
-        .map_err(StartupError::Settings)
+    let settings = cluster_settings(config);
+    let action = engine::data_dir::startup_action(&dir.inspect()?, &settings, random_u64())
+        .map_err(StartupError::Settings)?;
+    let lists_others = settings.members.len() > 1 && !settings.is_automatic;
+    // The start repairs or reports unreadable data.
+    if action == StartupAction::Nothing
+        && lists_others
+        && has_only_run_alone(dir, config).unwrap_or(false)
+    {
+        return Err(StartupError::Settings(format!(
+            "this node has the data of a single-node cluster, but a member list only bootstraps \
+             empty nodes; nothing was changed. Remove cluster.peers (--peer) on all nodes, and \
+             start the new ones with --join {}",
+            config.node.advertise
+        )));
+    }
+    Ok(action)
 }
 
 /// Tells the operator what to do about an empty directory of a node that has a cluster. What helps
@@ -349,6 +365,13 @@ async fn poll(client: &BootstrapClient, member: &InitialMember) -> BTreeMap<u64,
     asked.join_all().await.into_iter().collect()
 }
 
+/// Whether a cluster addresses this node as its member, or was bootstrapped with it.
+fn is_expected(waiting: &Waiting, replies: &BTreeMap<u64, BootstrapReply>) -> bool {
+    let state = waiting.state();
+    let mut completed = replies.values().filter_map(BootstrapReply::completed);
+    state.claimed.is_some() || completed.any(|it| it.members.contains_key(&state.id))
+}
+
 /// Bootstraps a cluster with the other initial members.
 async fn bootstrap(startup: Startup<'_>, mut member: InitialMember) -> Result<(), StartupError> {
     let Startup { dir, config, credentials, waiting } = startup;
@@ -356,8 +379,8 @@ async fn bootstrap(startup: Startup<'_>, mut member: InitialMember) -> Result<()
     let client = client(credentials)?;
     loop {
         waiting.publish(&mut member, dir)?;
-        let decision = member.decide(&poll(&client, &member).await);
-        let pause = match decision {
+        let replies = poll(&client, &member).await;
+        let pause = match member.decide(&replies) {
             Decision::Bootstrapped => {
                 waiting.publish(&mut member, dir)?;
                 return Ok(());
@@ -390,8 +413,12 @@ async fn bootstrap(startup: Startup<'_>, mut member: InitialMember) -> Result<()
                      one backup, or empty this directory, replace cluster.peers with \
                      cluster.join in the config file, and restart this node"
                         .to_owned()
-                } else {
+                } else if is_expected(waiting, &replies) {
                     lost(config)
+                } else {
+                    "It has not contacted this node as a member. To add this node, replace \
+                     cluster.peers (--peer) with cluster.join (--join)"
+                        .to_owned()
                 };
                 waiting.say(format!("{who} already belongs to a cluster. {remedy}"));
                 LONG_PAUSE

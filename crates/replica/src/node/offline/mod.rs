@@ -9,6 +9,7 @@ mod dump;
 pub mod import;
 mod json;
 pub mod restore;
+mod single_node;
 mod stored_id;
 mod survey;
 
@@ -17,6 +18,7 @@ mod tests;
 
 pub use dump::{Line, Wanted};
 pub use engine::data_dir::quarantined_logs;
+pub(crate) use single_node::has_only_run_alone;
 pub use stored_id::{refuse_duplicate, stored_id, stored_identity};
 pub use survey::Survey;
 
