@@ -38,3 +38,17 @@ def test_each_ignored_variable_gets_one_warning_without_its_value(tmp_path: Path
 )
 def test_a_selected_cluster_causes_no_warning(tmp_path: Path, variables: dict[str, str], arguments: str) -> None:
     assert not stderr_of(tmp_path, {"MMAPD_URL": URL, **variables}, arguments)
+
+
+def test_near_misses_get_a_warning_unless_the_variable_is_set(tmp_path: Path) -> None:
+    names = [
+        "MMAPD_CONTEX",
+        "MMPAD_KEY",
+        "MMAPD_CA_CERT",
+        "MMAPD_TOKEN_FILES",
+        "MMAPD_TOKEN2",
+        "MMAPD_TOKEN",
+        "MMAPD_PORT",
+    ]
+    advised = [line.split()[4] for line in stderr_of(tmp_path, dict.fromkeys(names, "secret"))]
+    assert advised == ["MMAPD_CONTEXT", "MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]

@@ -12,7 +12,9 @@ import { Log } from "./log.js";
 import { optionsOf, type Target } from "./options.js";
 import { nodeUrls } from "./protocol.js";
 import { Session } from "./session.js";
+import { TokenCommand } from "./token-command.js";
 import { Transport } from "./transport.js";
+import { mayRead, warnOfIgnoredVariables } from "./variables.js";
 
 export * from "./index.js";
 
@@ -30,7 +32,7 @@ interface Context {
 
 /**
  * Creates a client. Missing options come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_TOKEN_FILE,
- * MMAPD_CACERT, MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`.
+ * MMAPD_TOKEN_COMMAND, MMAPD_CACERT, MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`.
  */
 export function connect(target: Target = {}): Client {
   const options = optionsOf(target);
@@ -39,7 +41,7 @@ export function connect(target: Target = {}): Client {
   const context = options.context || env.MMAPD_CONTEXT;
   const cacert = options.cacert || env.MMAPD_CACERT;
   const log = new Log(options.logger);
-  if (!given.length && !context) warnOfIgnoredVariables(log);
+  warnOfIgnoredVariables(log, Boolean(given.length || context));
   let token = options.token || (options.tokenFile ? undefined : env.MMAPD_TOKEN);
   const tokenPath = options.tokenFile || env.MMAPD_TOKEN_FILE;
   const tokenFile = !token && tokenPath ? tokenFromFile(tokenPath, log) : undefined;
@@ -60,11 +62,8 @@ export function connect(target: Target = {}): Client {
     command ??= saved.token_command;
     if (!command) token ||= saved.token ?? undefined;
   }
-  if (command && !token)
-    throw new ConfigError(
-      "this client cannot run the token command of the context or MMAPD_TOKEN_COMMAND; " +
-        "set MMAPD_TOKEN, or pass a function as `token`",
-    );
+  const tokenCommand = command?.trim() && !token ? new TokenCommand(command, log) : undefined;
+  if (tokenCommand) token = () => tokenCommand.get();
   const scheme = cacert || saved.ca ? "https" : "http";
   let endpoints = nodeUrls(given, scheme);
   if (!endpoints.length) endpoints = nodeUrls(saved.endpoints ?? "127.0.0.1:3001", scheme);
@@ -77,36 +76,18 @@ export function connect(target: Target = {}): Client {
   const platform = {
     fetch: connections.fetch.bind(connections),
     closeIdle: connections.closeIdle.bind(connections),
-    reload() {
+    signIn: () => tokenCommand?.signIn(),
+    reload(rejected: string) {
+      tokenCommand?.reject(rejected);
       tokenFile?.reload();
       tls?.reload();
     },
-    close: () => connections.close(),
+    close() {
+      tokenCommand?.close();
+      connections.close();
+    },
   };
   return new Client(new Session(new Transport({ ...options, endpoints, token }, platform)));
-}
-
-// No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
-const SELECTOR = /^(MMAPD|MMAPCTL)_(ENDPOINTS?|UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)$/i;
-const warned = new Set<string>();
-
-/** Whether this variable, or all of them, can be read. Otherwise Deno would throw or prompt. */
-function mayRead(variable?: string): boolean {
-  const { Deno } = globalThis as { Deno?: { permissions?: { querySync?(what: object): Record<string, unknown> } } };
-  const permission = Deno?.permissions?.querySync?.({ name: "env", ...(variable && { variable }) });
-  return !permission || (permission.state === "granted" && !permission.partial);
-}
-
-/** Omits the values, which may contain a password. */
-function warnOfIgnoredVariables(log: Log): void {
-  if (!mayRead()) return;
-  for (const name of Object.keys(process.env)) {
-    if (name === "MMAPD_ENDPOINTS" || name === "MMAPD_CONTEXT") continue;
-    if (!SELECTOR.test(name) || !process.env[name] || warned.has(name)) continue;
-    warned.add(name);
-    const right = /CONTEXT$/i.test(name) ? "MMAPD_CONTEXT" : "MMAPD_ENDPOINTS";
-    log.warn(`${name} is ignored; set ${right} to select the cluster`);
-  }
 }
 
 function savedContext(wanted: string | undefined): Context {

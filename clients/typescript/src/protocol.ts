@@ -79,6 +79,9 @@ export function nodeUrls(endpoints: string | readonly string[], scheme: string):
   });
 }
 
+/** The token command has failed, as it may in any outage of the network. */
+export class TokenUnavailableError extends ConfigError {}
+
 export function checkedToken(token: unknown): string {
   if (typeof token !== "string") throw new ConfigError(`the token must be a string, not ${typeof token}`);
   if (/[^!-~]/.test(token.trim())) throw new ConfigError("the token contains spaces or characters that are not ASCII");

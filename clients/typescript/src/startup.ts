@@ -3,6 +3,7 @@
 import { ForbiddenError, UnauthenticatedError, UnavailableError } from "./errors.js";
 import { list } from "./listing.js";
 import { quote } from "./log.js";
+import { TokenUnavailableError } from "./protocol.js";
 import type { Session } from "./session.js";
 import { now, sleep } from "./time.js";
 import { type Key, keyText, type Snapshot } from "./values.js";
@@ -29,6 +30,7 @@ export async function firstContents(
   signal: AbortSignal,
 ): Promise<Contents & { error?: Error }> {
   const { transport } = session;
+  await transport.signIn(signal);
   const end = now() + transport.deadline;
   const wait = Math.min(transport.deadline, QUORUM_WAIT) || QUORUM_WAIT;
   for (;;) {
@@ -38,7 +40,7 @@ export async function firstContents(
       );
       return { ...listed, source: "quorum" };
     } catch (error) {
-      if (!(error instanceof UnavailableError)) throw error;
+      if (!(error instanceof UnavailableError || (saved && error instanceof TokenUnavailableError))) throw error;
       let best = (await newestStale(session, prefix, signal)) ?? saved;
       if (best && saved && saved.origin === best.origin && saved.listing.revision > best.listing.revision) best = saved;
       if (best) {

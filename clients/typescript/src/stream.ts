@@ -71,6 +71,7 @@ export class ChangeStream {
     let failover: Failover | undefined;
     const grace = new Grace(transport);
     let hasStarted = false;
+    await transport.signIn(signal);
     let end = now() + deadline;
     for (;;) {
       const node = failover?.choose(transport.node) ?? transport.node;

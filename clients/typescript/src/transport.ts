@@ -25,6 +25,7 @@ import {
   type ResponseHeaders,
   responseError,
   StaleConnectionError,
+  TokenUnavailableError,
   target,
   transportError,
 } from "./protocol.js";
@@ -36,8 +37,10 @@ import { duration, JSON_TYPE } from "./values.js";
 export interface Platform {
   fetch?: (url: string, init: RequestInit, connectTimeout: number) => Promise<HttpResponse>;
   closeIdle?: (url: string) => void;
-  /** Reads the credentials' files again. */
-  reload?: () => void;
+  /** The first run of a token command, unless that has ended. */
+  signIn?: () => Promise<void> | undefined;
+  /** Looks for newer credentials, after a node has rejected this token. */
+  reload?: (rejected: string) => void;
   close?: () => void;
 }
 
@@ -115,6 +118,12 @@ export class Transport {
     return typeof this.#token !== "string";
   }
 
+  /** Waits for the first run of a token command. A person may have to sign in, so deadlines start afterwards. */
+  signIn(signal: AbortSignal): Promise<void> | undefined {
+    const run = this.#platform.signIn?.();
+    return run && abortable(run, signal);
+  }
+
   url(node: number): string {
     return this.urls[node % this.urls.length] as string;
   }
@@ -182,6 +191,8 @@ export class Transport {
     }
     const run = (since: number) => this.#retry<T>(request, since + patience, scope, progress);
     try {
+      const signIn = this.signIn(scope.signal);
+      if (signIn) await signIn;
       return await (isUrgent ? run(now()) : this.#queued(run, patience, scope.signal));
     } catch (thrown) {
       signal?.throwIfAborted();
@@ -286,7 +297,7 @@ export class Transport {
       return await this.#fetch(request, node, token, scope);
     } catch (error) {
       if (!(error instanceof UnauthenticatedError)) throw error;
-      this.#platform.reload?.();
+      this.#platform.reload?.(token);
       try {
         const renewed = await this.#currentToken(scope);
         if (renewed === token) throw error;
@@ -306,6 +317,7 @@ export class Transport {
       Promise.resolve().then(() => source()),
       scope.signal,
     ).catch((cause) => {
+      if (cause instanceof TokenUnavailableError) throw cause;
       throw new UnavailableError(`the token callback failed: ${cause}`, { cause });
     });
     return checkedToken(token);

@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { after, type TestContext, test } from "node:test";
+import { startNode } from "mmapd/testing";
 import { client, PATIENCE, startProxy, until } from "./support.js";
 
 const directory = mkdtempSync(`${tmpdir()}/mmapd-`);
@@ -134,4 +135,47 @@ test("watches, leases and waiters outlast a late token, but not a revoked one", 
   ctl("token revoke app");
   await Promise.all([watch.next(), last].map((ended) => assert.rejects(ended, { name: "UnauthenticatedError" })));
   await until(() => lease.lost);
+});
+
+test("a token command runs at the first request, after a rejection and before a JWT expires", PATIENCE, async (t) => {
+  const { url, cacert, createToken } = await startSecured(t, "command");
+  const valid = createToken("person");
+  const withCommand = (command: string, endpoint = url, options = {}) => {
+    process.env.MMAPD_TOKEN_COMMAND = command;
+    const db = client(endpoint, { cacert, ...options });
+    delete process.env.MMAPD_TOKEN_COMMAND;
+    t.after(() => db.close());
+    return db;
+  };
+  const printing = (...tokens: string[]) => {
+    writeFileSync("tokens", tokens.join("\r\n"));
+    writeFileSync("runs", "");
+    return "echo >>runs; sed -n $(($(wc -l <runs)))p tokens";
+  };
+  const runs = () => readFileSync("runs").length;
+
+  const db = withCommand(printing("revoked", `"${valid}"`));
+  await Promise.all(Array.from({ length: 50 }, () => db.put("app/port", 1)));
+  assert.equal(runs(), 2);
+  await (await db.config("app/", { fallback: "saved.json" })).close();
+  // The sign-in takes longer than the deadline, and leaves a process that holds its output.
+  await withCommand(`sleep 1; (while [ -e runs ]; do sleep 0.1; done) & echo ${valid}`, url, { deadline: 500 }).get(
+    "a",
+  );
+
+  for (const [command, cause] of [
+    ["echo hunter2; exit 3", "exit status: 3"],
+    ["cat", "it must print one token and nothing else"],
+    ["yes hunter2", "it printed more than 64 KiB"],
+  ] as const) {
+    await using failing = withCommand(command);
+    await assert.rejects(failing.get("a"), { name: "ConfigError", message: `the token command failed: ${cause}` });
+    assert.equal((await failing.config("app/", { fallback: "saved.json" })).source, "file");
+  }
+
+  await using open = await startNode();
+  const claims = Buffer.from(JSON.stringify({ exp: Date.now() / 1000 + 2 })).toString("base64url");
+  const renewing = withCommand(printing(`header.${claims}.signature`, "", "last"), open.url);
+  await until(async () => (await renewing.put("a", 1)) && runs() === 3);
+  assert.match(renewing.warnings.join(), /keeping the previous token/);
 });

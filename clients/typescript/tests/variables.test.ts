@@ -10,7 +10,7 @@ const url = "http://127.0.0.1:1";
 const home = mkdtempSync(`${tmpdir()}/mmapd-`);
 after(() => rmSync(home, { recursive: true }));
 mkdirSync(`${home}/mmapd`);
-const saved = { a: { endpoints: [url] }, person: { endpoints: [url], token_command: "true" } };
+const saved = { a: { endpoints: [url] } };
 writeFileSync(`${home}/mmapd/contexts.json`, JSON.stringify({ current: "a", contexts: saved }));
 
 function stderrOf(variables: Record<string, string>, options = {}, setup = ""): string[] {
@@ -44,8 +44,8 @@ test("Deno needs no permission to list the variables", () => {
   assert.deepEqual(stderrOf({ MMAPD_URL: url }, {}, setup), []);
 });
 
-test("a token command is reported, unless there is a token", () => {
-  assert.throws(() => stderrOf({ MMAPD_TOKEN_COMMAND: "true" }), /cannot run the token command/);
-  assert.throws(() => stderrOf({ MMAPD_CONTEXT: "person" }), /cannot run the token command/);
-  assert.deepEqual(stderrOf({ MMAPD_CONTEXT: "person", MMAPD_TOKEN: "given" }), []);
+test("near misses get a warning, unless the variable is set", () => {
+  const names = "MMAPD_CONTEX MMPAD_KEY MMAPD_CA_CERT MMAPD_TOKEN_FILES MMAPD_TOKEN2 MMAPD_TOKEN MMAPD_PORT".split(" ");
+  const advised = stderrOf(Object.fromEntries(names.map((name) => [name, "secret"]))).map((line) => line.split(" ")[5]);
+  assert.deepEqual(advised, ["MMAPD_CONTEXT", "MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]);
 });

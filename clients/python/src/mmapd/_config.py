@@ -11,13 +11,9 @@ from typing import Any
 import httpx
 
 from ._credentials import File, Reloaded, Token, tls_from
-from ._errors import ConfigError, log
-
-# No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
-_SELECTOR = re.compile(
-    r"(MMAPD|MMAPCTL)_(ENDPOINTS?|UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER|CONTEXT)", re.IGNORECASE
-)
-_warned: dict[str, object] = {}
+from ._errors import ConfigError
+from ._token_command import TokenCommand
+from ._variables import warn_of_ignored_variables
 
 
 def node_urls(endpoints: str | Sequence[str], scheme: str) -> list[str]:
@@ -55,18 +51,6 @@ def _saved_context(name: str | None) -> dict[str, Any]:
         raise ConfigError(f"{path} is invalid; fix or delete the file") from None
 
 
-def _warn_of_ignored_variables() -> None:
-    """Logs, because `warnings.warn` would raise under `-W error`. A value may contain a password."""
-    call = object()
-    for name in filter(_SELECTOR.fullmatch, os.environ):
-        if name in ("MMAPD_ENDPOINTS", "MMAPD_CONTEXT") or not os.environ.get(name):
-            continue
-        # Atomic without a lock, which a fork could leave held.
-        if _warned.setdefault(name, call) is call:
-            right = "MMAPD_CONTEXT" if name.upper().endswith("CONTEXT") else "MMAPD_ENDPOINTS"
-            log.warning("%s is ignored; set %s to select the cluster", name, right)
-
-
 def resolve(
     endpoints: str | Sequence[str] | None,
     context: str | None,
@@ -83,8 +67,7 @@ def resolve(
     if endpoints is None:
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
     context = context or os.environ.get("MMAPD_CONTEXT")
-    if not endpoints and not context:
-        _warn_of_ignored_variables()
+    warn_of_ignored_variables(has_cluster=bool(endpoints or context))
     if not token and not token_file:
         token = os.environ.get("MMAPD_TOKEN")
         token_file = os.environ.get("MMAPD_TOKEN_FILE")
@@ -105,11 +88,8 @@ def resolve(
             command = saved.get("token_command")
         if not token_file and not command:
             token = token or saved.get("token")
-    if command and not token and not token_file:
-        raise ConfigError(
-            "this client cannot run the token command of the context or MMAPD_TOKEN_COMMAND; "
-            "set MMAPD_TOKEN, or pass a function as `token`"
-        )
+    if command and command.strip() and not token and not token_file:
+        token = TokenCommand(command)
     scheme = "https" if cacert or saved.get("ca") else "http"
     urls = node_urls(endpoints, scheme) or node_urls(saved.get("endpoints") or "127.0.0.1:3001", scheme)
     needs_tls = any(url.startswith("https:") for url in urls)

@@ -71,6 +71,10 @@ class ConfigError(Error):
     """An endpoint, a credential or a certificate is unusable."""
 
 
+class TokenUnavailable(ConfigError):
+    """The token's command or callback has failed, as it may in any outage of the network."""
+
+
 class InvalidConfig(Error):
     """The keys of a `config` are missing, unreadable, or rejected by its schema. The message contains no values."""
 

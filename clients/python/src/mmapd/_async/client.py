@@ -214,9 +214,10 @@ def connect(
 ) -> Client:
     """Creates a client. It connects with its first request.
 
-    Missing arguments come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_TOKEN_FILE, MMAPD_CACERT,
-    MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`. The files of the token and the certificates
-    are read again when they change. See `Client` for the other options.
+    Missing arguments come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_TOKEN_FILE, MMAPD_TOKEN_COMMAND,
+    MMAPD_CACERT, MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`. The files of the token and the
+    certificates are read again when they change. With a token command, this call blocks until that has run once.
+    See `Client` for the other options.
     """
     urls, token, token_file, tls = resolve(endpoints, context, token, token_file, cacert, cert, key)
     return Client(

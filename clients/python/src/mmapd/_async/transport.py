@@ -19,6 +19,7 @@ from .._errors import (
     Error,
     NotFound,
     PreconditionFailed,
+    TokenUnavailable,
     Unauthenticated,
     Unavailable,
     log,
@@ -26,6 +27,7 @@ from .._errors import (
 )
 from .._load import Placement, Timeouts
 from .._protocol import Request, backoff, response_error, transport_error
+from .._token_command import TokenCommand
 from .._values import JSON, duration
 from .pool import Connection, Pool
 from .runtime import Home, check_cancelled, here, resolved, sleep
@@ -36,6 +38,7 @@ _CONNECT_TIMEOUT = 2.0
 # A renewal or probe with less time left does not wait for its turn.
 _URGENT = 2.0
 _MAX_TURN_WAIT = 1.0
+_TOKEN_POLL = 0.02
 _HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate"}
 
 
@@ -217,7 +220,18 @@ class Transport:
         try:
             return await self._exchange(request, node, *used, reuse=reuse)
         except (Unauthenticated, ConfigError) as error:
-            if error.may_have_applied or (current := await self._credentials(check_now=True)) == used:
+            if error.may_have_applied:
+                raise
+            if isinstance(error, Unauthenticated) and isinstance(self.token, TokenCommand):
+                self.token.reject(used[0])
+                while self.token.is_replacing and now() < request.end and not self._closed:
+                    await sleep(_TOKEN_POLL)
+            try:
+                current = await self._credentials(check_now=True)
+            except TokenUnavailable as failure:
+                # The rejection must not pass for an outage.
+                raise error from failure
+            if current == used:
                 raise
         return await self._exchange(request, node, *current, reuse=reuse)
 
@@ -225,11 +239,13 @@ class Transport:
         token = self.token
         if isinstance(token, Reloaded):
             token = token.get(check_now=check_now)
+        elif isinstance(token, TokenCommand):
+            token = token()
         elif callable(token):
             try:
                 token = checked_token(await resolved(token()))
             except Exception as error:
-                raise ConfigError(f"the token callback failed: {error!r}") from error
+                raise TokenUnavailable(f"the token callback failed: {error!r}") from error
         return token, self._tls.get(check_now=check_now)
 
     async def _exchange(self, request: Request, node: int, token: str, tls: ssl.SSLContext, *, reuse: bool) -> Reply:

@@ -6,7 +6,7 @@ from typing import Literal, TypeAlias
 
 from .. import _schema
 from .._clock import now
-from .._errors import ConfigError, Error, Forbidden, Unauthenticated, Unavailable, log
+from .._errors import ConfigError, Error, Forbidden, TokenUnavailable, Unauthenticated, Unavailable, log
 from .._protocol import Request
 from .._values import Entry, Key, Snapshot
 from .runtime import Task, sleep
@@ -38,7 +38,7 @@ def first_contents(scope: Scope, prefix: Key, saved: Snapshot | None) -> tuple[S
                 message = "%r starts from a stale read, at revision %d, because no quorum responded: %s"
                 log.warning(message, prefix, stale.revision, error)
                 return stale, "stale", error
-            if now() >= end:
+            if now() >= end or isinstance(error, TokenUnavailable):
                 raise
         sleep(_PAUSE)
 
@@ -82,6 +82,7 @@ def _newest_stale(scope: Scope, prefix: Key) -> Snapshot | None:
     finally:
         for task in tasks:
             task.cancel()
+    errors = [error for error in errors if not isinstance(error, TokenUnavailable)]
     is_misconfigured = sum(isinstance(error, ConfigError) for error in errors) == len(tasks)
     for error in errors:
         if is_misconfigured or isinstance(error, Unauthenticated | Forbidden):

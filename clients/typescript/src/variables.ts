@@ -1,0 +1,42 @@
+// Warns about environment variables that look like ours, but are not read. mmapctl has the same rules.
+
+import type { Log } from "./log.js";
+
+const SELECTORS = ["MMAPD_ENDPOINTS", "MMAPD_CONTEXT"];
+const CREDENTIALS = ["TOKEN", "TOKEN_FILE", "TOKEN_COMMAND", "CACERT", "CERT", "KEY"].map((name) => `MMAPD_${name}`);
+// No variable of the server, and none that Kubernetes injects for a Service, has one of these names.
+const ADDRESS = /^MMAPD_(UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?|CLUSTER)$/;
+const warned = new Set<string>();
+
+/** Whether this variable, or all of them, can be read. Otherwise Deno would throw or prompt. */
+export function mayRead(variable?: string): boolean {
+  const { Deno } = globalThis as { Deno?: { permissions?: { querySync?(what: object): Record<string, unknown> } } };
+  const permission = Deno?.permissions?.querySync?.({ name: "env", ...(variable && { variable }) });
+  return !permission || (permission.state === "granted" && !permission.partial);
+}
+
+/** Omits the values, which may contain a password. */
+export function warnOfIgnoredVariables(log: Log, hasCluster: boolean): void {
+  if (!mayRead()) return;
+  for (const [name, value] of Object.entries(process.env)) {
+    const intended = intendedBy(name);
+    if (!value || !intended || intended === name || warned.has(name)) continue;
+    const selects = SELECTORS.includes(intended);
+    if (selects ? hasCluster : intended in process.env) continue;
+    warned.add(name);
+    log.warn(`${name} is ignored; set ${intended} ${selects ? "to select the cluster" : "instead"}`);
+  }
+}
+
+function intendedBy(variable: string): string | undefined {
+  const name = variable.toUpperCase().replace("MMAPCTL_", "MMAPD_");
+  if (ADDRESS.test(name)) return SELECTORS[0];
+  return [...SELECTORS, ...CREDENTIALS].find((known) => isNear(known.replaceAll("_", ""), name.replaceAll("_", "")));
+}
+
+/** Whether at most one letter was added, dropped, replaced or swapped with the next. */
+function isNear(one: string, other: string): boolean {
+  if (one && one[0] === other[0]) return isNear(one.slice(1), other.slice(1));
+  const swapped = other.charAt(1) + other.charAt(0) + other.slice(2);
+  return [other, other.slice(1)].includes(one.slice(1)) || [other.slice(1), swapped].includes(one);
+}
