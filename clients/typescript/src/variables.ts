@@ -29,7 +29,7 @@ export function warnOfIgnoredVariables(log: Log, hasCluster: boolean): void {
 }
 
 function intendedBy(variable: string): string | undefined {
-  const name = variable.toUpperCase().replace("MMAPCTL_", "MMAPD_");
+  const name = variable.toUpperCase().replace("MMAPCTL_", "MMAPD_").replace("CMD", "COMMAND");
   if (ADDRESS.test(name)) return SELECTORS[0];
   return [...SELECTORS, ...CREDENTIALS].find((known) => isNear(known.replaceAll("_", ""), name.replaceAll("_", "")));
 }

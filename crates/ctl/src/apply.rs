@@ -139,7 +139,8 @@ impl Apply {
             } else if source.is_secret(self.path_of(key)) {
                 "  not shown, because git ignores the file\n".into()
             } else {
-                diff::unified(old, new, is_directory, hides_secrets && diff::names_secret(key))
+                let is_hidden = hides_secrets && diff::is_secret(key, [old, new]);
+                diff::unified(old, new, is_directory, is_hidden)
             }
         };
         let mut invalid_json = Vec::new();

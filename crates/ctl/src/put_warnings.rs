@@ -73,7 +73,7 @@ impl Written<'_> {
         }
         // A content type states the intent, and null is a placeholder for any type.
         if self.content_type.is_none()
-            && let Ok(Some(old)) = timeout(ATTEMPT, self.replaced_type(client)).await
+            && let Ok(Some(old)) = timeout(ATTEMPT, self.replaced_type(client, new)).await
             && old != new
             && old != Type::Null
         {
@@ -86,17 +86,28 @@ impl Written<'_> {
             };
             let (old, new) = (old.name(), new.name());
             let why = format!("the value was {old}, and now reads as {new}");
-            show::warn_about([key], &format!("{why}; to keep its type, run: {command} {remedy}"));
+            show::warn_about(
+                [key],
+                &format!("{why}; if it should stay {old}, run: {command} {remedy}"),
+            );
         }
     }
 
-    async fn replaced_type(&self, client: &Client) -> Option<Type> {
+    async fn replaced_type(&self, client: &Client, new: Type) -> Option<Type> {
         let read = client.get(self.key).at_revision(self.replaced_at?).raw().part(0..SETTING_MAX);
         // A denied read would appear in the audit log.
         client.whoami().await.ok()?.rights.iter().find(|it| allows_reading(it, self.key))?;
         match read.await {
             Ok(old) => {
                 let old = old.filter(|it| it.meta.size <= SETTING_MAX)?;
+                // An untyped `False` is the mistake that this write corrects.
+                let is_word = |word: &[u8]| old.bytes.trim_ascii().eq_ignore_ascii_case(word);
+                if new == Type::Boolean
+                    && (is_word(b"true") || is_word(b"false"))
+                    && Type::of(b"true", &old.meta.content_type) == Ok(Type::Boolean)
+                {
+                    return None;
+                }
                 Type::of(&old.bytes, &old.meta.content_type).ok()
             }
             // The value was empty.

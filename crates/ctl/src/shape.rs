@@ -50,8 +50,8 @@ impl FileShape {
     pub(super) fn warn_about_emptied<'a>(&self, kept: impl IntoIterator<Item = &'a Entry>) {
         show::warn_about(
             kept.into_iter().filter(|it| self.empties(it)).map(|it| &it.key),
-            "applications still read this, although the file's section is empty or null; \
-             `mmapctl import --prune` deletes all keys that the file lacks",
+            "still visible to applications, although the file's section is empty or null; \
+             import with --prune to delete all keys that the file lacks",
         );
     }
 

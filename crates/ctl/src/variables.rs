@@ -33,7 +33,8 @@ pub(super) fn warn_about_ignored(common: &Common) {
 
 /// Neither the server's variables nor those that Kubernetes injects have one of these names.
 fn intended(name: &str) -> Option<&'static str> {
-    let name = name.to_ascii_uppercase().replacen("MMAPCTL_", "MMAPD_", 1);
+    let name =
+        name.to_ascii_uppercase().replacen("MMAPCTL_", "MMAPD_", 1).replace("CMD", "COMMAND");
     if let Some(
         "URL" | "URLS" | "URI" | "URIS" | "ADDR" | "ADDRS" | "ADDRESS" | "HTTP_ADDR" | "HOST"
         | "HOSTS" | "SERVER" | "SERVERS" | "CLUSTER",

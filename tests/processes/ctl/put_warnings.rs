@@ -57,6 +57,9 @@ fn an_ordinary_edit_is_silent_and_a_piped_line_is_not() {
         store(&ctl, "import", json!({"a": old}).to_string());
         assert_eq!(put(&ctl, &["app/a"], new), "", "{old} to {new}");
     }
+    for value in ["False", "false"] {
+        assert_eq!(put(&ctl, &["flag", value], ""), "");
+    }
     for line in ["hunter2\n", "hunter2\r\n"] {
         let warning = put(&ctl, &["password", "--ttl=1h"], line);
         has(&warning, "printf %s VALUE | mmapctl put --ttl 1h password\n");

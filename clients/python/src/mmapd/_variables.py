@@ -27,7 +27,7 @@ def warn_of_ignored_variables(*, has_cluster: bool) -> None:
 
 
 def _intended(name: str) -> str | None:
-    name = name.upper().replace("MMAPCTL_", "MMAPD_", 1)
+    name = name.upper().replace("MMAPCTL_", "MMAPD_", 1).replace("CMD", "COMMAND")
     if _ADDRESS.fullmatch(name):
         return _SELECTORS[0]
     return next((known for known in _SELECTORS + _CREDENTIALS if _is_near(known, name)), None)

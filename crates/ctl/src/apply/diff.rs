@@ -13,10 +13,21 @@ const SEARCH: Duration = Duration::from_millis(500);
 const SECRET_WORDS: [&str; 7] =
     ["password", "passwd", "secret", "token", "credential", "apikey", "privatekey"];
 
-/// Whether the last part of a key suggests that its value is a secret.
-pub(super) fn names_secret(key: &[u8]) -> bool {
+/// Whether the last part of a key suggests a secret, or a field of a list that it stores does.
+pub(super) fn is_secret(key: &[u8], values: [&[u8]; 2]) -> bool {
     let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let mut documents = values.into_iter().filter_map(|it| serde_json::from_slice(it).ok());
+    names_secret(&String::from_utf8_lossy(name)) || documents.any(|it| has_secret_field(&it))
+}
+
+fn has_secret_field(value: &serde_json::Value) -> bool {
+    let mut fields = value.as_object().into_iter().flatten();
+    fields.any(|(name, value)| names_secret(name) || has_secret_field(value))
+        || value.as_array().is_some_and(|items| items.iter().any(has_secret_field))
+}
+
+fn names_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
     let name = name.replace("_key", "key").replace("-key", "key").replace(".key", "key");
     SECRET_WORDS.iter().any(|word| name.contains(word))
 }
