@@ -18,8 +18,10 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
+use rustls::server::{ClientHello, ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, ClientConfig, NamedGroup, RootCertStore, ServerConfig, SupportedCipherSuite,
+};
 
 use crate::auth::Certificate;
 use crate::pki::{Authority, PrivateKey, host_of};
@@ -97,6 +99,10 @@ fn provider_with(suites: &[String]) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
+fn is_fast(group: &NamedGroup) -> bool {
+    matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1)
+}
+
 /// The content of the files, all in PEM format.
 #[derive(Clone)]
 pub struct Files {
@@ -125,11 +131,29 @@ impl fmt::Debug for Files {
     }
 }
 
+/// A configuration without HTTP/2, and one with it.
+#[derive(Clone, Debug)]
+struct ServerConfigs([Arc<ServerConfig>; 2]);
+
+impl ServerConfigs {
+    fn new(mut server: ServerConfig) -> Self {
+        server.alpn_protocols = vec![ALPN.to_vec()];
+        let mut both = server.clone();
+        both.alpn_protocols.insert(0, b"h2".to_vec());
+        Self([server, both].map(Arc::new))
+    }
+
+    fn get(&self, http2: bool) -> Arc<ServerConfig> {
+        Arc::clone(&self.0[usize::from(http2)])
+    }
+}
+
 /// The loaded certificates and key, ready for use.
 #[derive(Clone, Debug)]
 pub struct TlsIdentity {
-    server: Arc<ServerConfig>,
-    server_with_http2: Arc<ServerConfig>,
+    server: ServerConfigs,
+    /// Without P-384, whose key exchange costs several times as much as the rest of a handshake.
+    fast_server: ServerConfigs,
     client: ClientConfig,
     /// The certificate of this node.
     certificate: CertificateDer<'static>,
@@ -186,10 +210,7 @@ impl TlsIdentity {
         let tls13 = [&rustls::version::TLS13];
         let offered = if files.require_tls13 { &tls13 } else { rustls::DEFAULT_VERSIONS };
         let versions = "the versions of TLS that rustls has by default are sound";
-        let server = ServerConfig::builder_with_provider(provider_with(&files.cipher_suites))
-            .with_protocol_versions(offered)
-            .expect(versions);
-        let server = match &files.ca {
+        let verifier = match &files.ca {
             Some(_) => {
                 let mut verifier =
                     WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
@@ -197,19 +218,25 @@ impl TlsIdentity {
                     verifier = verifier.allow_unauthenticated();
                 }
                 let verifier = verifier.build().map_err(|error| wrong(CA, error.to_string()))?;
-                if files.managed {
-                    server.with_client_cert_verifier(Arc::new(TokenVerifier::new(verifier)))
-                } else {
-                    server.with_client_cert_verifier(verifier)
-                }
+                if files.managed { Arc::new(TokenVerifier::new(verifier)) } else { verifier }
             }
-            None => server.with_no_client_auth(),
+            None => WebPkiClientVerifier::no_client_auth(),
         };
         let unfit = |error: rustls::Error| {
             wrong(CERT, format!("does not match the key in tls.key: {error}"))
         };
-        let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(unfit)?;
-        server.alpn_protocols = vec![ALPN.to_vec()];
+        let server_with = |offers: fn(&NamedGroup) -> bool| {
+            let mut provider = provider_with(&files.cipher_suites);
+            Arc::make_mut(&mut provider).kx_groups.retain(|group| offers(&group.name()));
+            ServerConfig::builder_with_provider(provider)
+                .with_protocol_versions(offered)
+                .expect(versions)
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), key.clone_key())
+                .map(ServerConfigs::new)
+                .map_err(unfit)
+        };
+        let (server, fast_server) = (server_with(|_| true)?, server_with(is_fast)?);
         let certificate = chain.first().cloned().ok_or_else(|| wrong(CERT, "is empty"))?;
         let first_to_expire =
             issuers::first_to_expire(&certificate, chain.iter().chain(&trusted)).clone();
@@ -221,12 +248,9 @@ impl TlsIdentity {
             .map_err(unfit)?;
         client.alpn_protocols = vec![ALPN.to_vec(), NODE_ALPN.to_vec()];
         let (knows_nodes, also_plain) = (files.ca.is_some(), files.also_plain);
-        let mut both = server.clone();
-        both.alpn_protocols.insert(0, b"h2".to_vec());
-        let (server, server_with_http2) = (Arc::new(server), Arc::new(both));
         Ok(Self {
             server,
-            server_with_http2,
+            fast_server,
             client,
             certificate,
             first_to_expire,
@@ -240,7 +264,14 @@ impl TlsIdentity {
     /// The configuration for accepting connections.
     #[must_use]
     pub fn server(&self, http2: bool) -> Arc<ServerConfig> {
-        Arc::clone(if http2 { &self.server_with_http2 } else { &self.server })
+        self.server.get(http2)
+    }
+
+    /// The configuration for this client. rustls itself would choose the client's favourite key exchange.
+    #[must_use]
+    pub fn server_for(&self, hello: &ClientHello<'_>, http2: bool) -> Arc<ServerConfig> {
+        let has_fast_group = hello.named_groups().is_some_and(|it| it.iter().any(is_fast));
+        if has_fast_group { &self.fast_server } else { &self.server }.get(http2)
     }
 
     /// The configuration for connecting to other nodes.

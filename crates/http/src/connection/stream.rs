@@ -10,7 +10,8 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::platform::{limit_unsent, set_user_timeout};
@@ -77,7 +78,8 @@ impl Stream {
     ) -> io::Result<Self> {
         let tcp = CountedStream { stream, written: 0 };
         let Some(identity) = identity else { return Ok(Self::new(Transport::Plain(tcp))) };
-        let accepted = async {
+        // Boxed, so that open connections do not pay for its size.
+        let accepted = Box::pin(async {
             if identity.also_plain() && tcp.first_byte().await? != HANDSHAKE_RECORD {
                 return Ok(Self::new(Transport::Plain(tcp)));
             }
@@ -85,9 +87,11 @@ impl Stream {
             if tcp.stream.ready(Interest::READABLE).await?.is_read_closed() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let stream = TlsAcceptor::from(identity.server(http2)).accept(tcp).await?;
+            let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+            let config = identity.server_for(&start.client_hello(), http2);
+            let stream = start.into_stream(config).await?;
             Ok(Self::new(Transport::Tls(Box::new(stream))))
-        };
+        });
         let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await;
         accepted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
