@@ -10,8 +10,9 @@ use utoipa_axum::PathItemExt as _;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers::Rejections;
+use mmapd_http::connection::Shortcuts;
 use mmapd_http::request::policy::{Audience, PeerPort, Policy};
-use mmapd_http::request::routing::{BoxHandler, RequestState, layered};
+use mmapd_http::request::routing::{BoxHandler, RequestState, layered_with};
 use service::RequestContext;
 
 /// The parameters of a path that may have any bytes, also a `/`.
@@ -69,18 +70,19 @@ pub struct Declared {
     routes: Operations,
     policy: Policy,
     rejections: Option<Rejections>,
+    shortcuts: &'static [Method],
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
     pub(crate) fn data(routes: Operations) -> Self {
         let policy = Policy { is_data: true, ..Policy::default() };
-        Self { routes, policy, rejections: Some(Rejections::Data) }
+        Self { routes, policy, rejections: Some(Rejections::Data), shortcuts: &[] }
     }
 
     /// Any other path.
     pub(crate) fn other(routes: Operations) -> Self {
-        Self { routes, policy: Policy::default(), rejections: None }
+        Self { routes, policy: Policy::default(), rejections: None, shortcuts: &[] }
     }
 
     /// A path below `/v1/auth`.
@@ -102,6 +104,12 @@ impl Declared {
     pub(crate) fn with_liveness(mut self, method: Method) -> Self {
         self.policy.liveness = Some(method);
         self
+    }
+
+    /// These methods bypass the router, so their handlers cannot use its `Path` extractor. The path
+    /// must end in one of [`NAMES`].
+    pub(crate) fn with_shortcuts(self, shortcuts: &'static [Method]) -> Self {
+        Self { shortcuts, ..self }
     }
 
     pub(crate) fn serving(mut self, audience: Audience) -> Self {
@@ -139,10 +147,24 @@ impl Declared {
     }
 
     /// Adds the path to a router. The metrics count its requests under its pattern, never under a key.
-    pub fn route(self, router: Router, context: &RequestContext) -> Router {
+    pub fn route(
+        self,
+        router: Router,
+        shortcuts: &mut Shortcuts,
+        context: &RequestContext,
+    ) -> Router {
         let path = &self.path().to_owned();
-        let methods = layered(self.routes.handlers, context, path, self.policy);
-        let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
+        let parent = NAMES.iter().find_map(|name| path.strip_suffix(name));
+        let handlers = self.routes.handlers;
+        let methods = layered_with(handlers, context, path, self.policy, |filter, endpoint| {
+            for method in self.shortcuts {
+                if MethodFilter::try_from(method.clone()).is_ok_and(|it| it == filter) {
+                    let prefix = parent.expect("the path ends in a name").to_owned();
+                    shortcuts.rest.push((method.clone(), prefix, endpoint.clone()));
+                }
+            }
+        });
+        let Some(parent) = parent else {
             return router.route(path, methods);
         };
         let name = path[parent.len()..].trim_matches(['{', '}']);

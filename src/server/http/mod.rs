@@ -50,7 +50,7 @@ pub async fn serve(
     acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
     let mut background = start_background(&context, &resources);
     background.spawn(acceptor.members.clone().refresh_forever(handle.clone()));
-    let graceful =
+    let connections =
         accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
             .await;
     drop(background);
@@ -60,7 +60,7 @@ pub async fn serve(
         service::admission::drain(&context).await;
         handle.end_streams();
     };
-    tokio::join!(graceful.shutdown(), drained);
+    tokio::join!(connections.closed(), drained);
 }
 
 /// Answers requests on a node that has not joined a cluster yet, until `stopping` turns true.
@@ -73,5 +73,5 @@ pub async fn serve_waiting(
 ) {
     let router = waiting::router(waiting, &config, credentials.access.clone());
     let acceptor = ConnectionAcceptor::new(&config, router, Memory::new(&config));
-    accept(listeners, &config, &credentials, &acceptor, stopping, None).await.shutdown().await;
+    accept(listeners, &config, &credentials, &acceptor, stopping, None).await.closed().await;
 }

@@ -2,16 +2,17 @@
 
 use axum::Router;
 
-use mmapd_http::connection::Routes;
+use mmapd_http::connection::{Routes, Shortcuts};
 use mmapd_http::request::routing::with_fallbacks;
 use rest::{docs, routes, ui};
 use service::RequestContext;
 
 pub(super) fn router(context: RequestContext) -> Routes {
-    let (etcd, shortcuts) = etcd_api::routes(&context);
+    let (etcd, grpc) = etcd_api::routes(&context);
+    let mut shortcuts = Shortcuts { grpc, rest: Vec::new() };
     let batched = etcd_api::batch_route(&context);
     let router = routes::all()
-        .fold(Router::new(), |router, declared| declared.route(router, &context))
+        .fold(Router::new(), |router, declared| declared.route(router, &mut shortcuts, &context))
         .merge(etcd)
         .merge(ui::slash(&context))
         .merge(docs::router(&context));

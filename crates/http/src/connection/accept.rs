@@ -9,17 +9,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::{HeaderValue, Request, Response, header};
+use futures_util::TryFutureExt as _;
 use futures_util::future::{BoxFuture, poll_immediate};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
-use tower::ServiceExt;
 
 use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
@@ -34,7 +32,7 @@ use credentials::Credentials;
 use credentials::auth::Port;
 use credentials::tls::{TlsIdentity, log_failed_handshake};
 use replica::node::Unavailable;
-use replica::repoll::repolled;
+use replica::repoll::{repolled, when_woken};
 use replica::tasks;
 use service::admission::{ConnectionCount, Memory, TenantId, limit_reached};
 use service::pacing::Pacer;
@@ -48,6 +46,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const CLOSING: u32 = 128;
 /// The most connections beyond `limits.connections`.
 pub const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
+
+/// The connections that still have requests to finish. Each holds a receiver.
+#[derive(Debug)]
+pub struct OpenConnections(watch::Sender<()>);
+
+impl OpenConnections {
+    pub async fn closed(self) {
+        self.0.closed().await;
+    }
+}
 
 /// Accepts connections until `stopping` turns true. The returned value waits for those still open.
 /// `clients` is the runtime that serves the connections of clients, if it is another one than that of
@@ -63,7 +71,7 @@ pub fn accept<'a>(
     acceptor: &'a ConnectionAcceptor,
     stopping: watch::Receiver<bool>,
     clients: Option<&'a Handle>,
-) -> BoxFuture<'a, GracefulShutdown> {
+) -> BoxFuture<'a, OpenConnections> {
     Box::pin(accept_loop(listeners, config, credentials, acceptor, stopping, clients))
 }
 
@@ -74,7 +82,7 @@ async fn accept_loop(
     acceptor: &ConnectionAcceptor,
     mut stopping: watch::Receiver<bool>,
     clients: Option<&Handle>,
-) -> GracefulShutdown {
+) -> OpenConnections {
     let mut http = hyper::server::conn::http1::Builder::new();
     // `deadlines.rs` limits how long a head may take.
     http.header_read_timeout(None)
@@ -85,7 +93,7 @@ async fn accept_loop(
     let settings = Arc::new(config.clone());
     let unknown_nodes = Arc::new(Semaphore::new(UNKNOWN_NODES));
     let handshakes = clients.map(|runtime| Handshakes::new(runtime, acceptor.pacer.clone()));
-    let graceful = GracefulShutdown::new();
+    let connections = OpenConnections(watch::Sender::new(()));
     let mut reclaim = pin!(acceptor.table.reclaim_forever());
     loop {
         let next = async {
@@ -109,7 +117,7 @@ async fn accept_loop(
         if set_options(&stream).is_err() {
             continue;
         }
-        let watcher = graceful.watcher();
+        let counted = connections.0.subscribe();
         let (routes, http, settings, identity) =
             (acceptor.routes.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let access = credentials.access.clone();
@@ -117,6 +125,7 @@ async fn accept_loop(
         let (mut stops, mut availability) = (stopping.clone(), acceptor.availability.clone());
         let handshakes = handshakes.clone().filter(|_| identity.is_some());
         let serve = async move |stream| {
+            let _counted = counted;
             let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
             let opened = tokio::select! {
                 biased;
@@ -151,8 +160,7 @@ async fn accept_loop(
                 if let Err(error) = served.await {
                     telemetry::log!(DEBUG, %error, "a connection ended early");
                 }
-                // A graceful shutdown waits for this connection.
-                return drop(watcher);
+                return;
             }
             let progress = Arc::new(Progress::new(Arc::clone(&client.connection)));
             let io = TokioIo::new(TimedStream::new(stream, progress.clone(), &settings, permit));
@@ -161,10 +169,19 @@ async fn accept_loop(
                 let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
                 let permit =
                     Arrival::new(&client, cut, disconnect).attach(request.extensions_mut());
-                answer(routes.router.clone(), request, progress, permit)
+                answer(&routes, request, progress, permit)
             });
-            let connection = pin!(watcher.watch(http.serve_connection(io, service)));
-            if let Err(error) = repolled(connection).await {
+            let mut connection = pin!(http.serve_connection(io, service));
+            let stopped = pin!(async { drop(stops.wait_for(|stopping| *stopping).await) });
+            let served = tokio::select! {
+                biased;
+                () = when_woken(stopped) => {
+                    connection.as_mut().graceful_shutdown();
+                    repolled(connection).await
+                }
+                served = repolled(connection.as_mut()) => served,
+            };
+            if let Err(error) = served {
                 telemetry::log!(DEBUG, %error, "a connection ended early");
             }
         };
@@ -214,7 +231,7 @@ async fn accept_loop(
         };
         connection.begun_by(task.abort_handle());
     }
-    graceful
+    connections
 }
 
 /// Performs the handshake, and finds out whether the client speaks HTTP/2.
@@ -288,29 +305,36 @@ impl ConnectionAcceptor {
     }
 }
 
-async fn answer(
-    router: Router,
+fn answer(
+    routes: &Routes,
     request: Request<Incoming>,
     progress: InProgress,
     permit: InFlightPermit,
-) -> Result<Response<ResponseBody>, Infallible> {
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
     let has_body = !request.body().is_end_stream();
     let is_sized = request.body().size_hint().exact().is_some();
-    let request = request.map(|body| progress.body(body));
-    let mut response = router.oneshot(request).await?;
-    if progress.ends_connection(is_sized) {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    let status = response.status();
-    forbid_embedding(response.headers_mut());
-    if let Some(write_stall) = response.extensions_mut().remove() {
-        progress.limit_write_stall(write_stall);
-    }
-    progress.begin_response();
-    if has_body && (status.is_client_error() || status.is_server_error()) {
-        progress.leave_body_unread();
-    }
-    Ok(response.map(|body| ResponseBody::new(body, progress, permit)))
+    let request = request.map(|body| {
+        if has_body {
+            axum::body::Body::new(progress.body(body))
+        } else {
+            axum::body::Body::empty()
+        }
+    });
+    routes.call(request).map_ok(move |mut response| {
+        if progress.ends_connection(is_sized) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        let status = response.status();
+        forbid_embedding(response.headers_mut());
+        if let Some(write_stall) = response.extensions_mut().remove() {
+            progress.limit_write_stall(write_stall);
+        }
+        progress.begin_response();
+        if has_body && (status.is_client_error() || status.is_server_error()) {
+            progress.leave_body_unread();
+        }
+        response.map(|body| ResponseBody::new(body, progress, permit))
+    })
 }
 
 /// Enough for the largest request head, plus the closing bytes of a truncated one.

@@ -387,14 +387,15 @@ impl TimedStream {
 
     /// Ready once the deadline has passed.
     fn expired(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.timer.deadline() > self.deadline {
+            self.timer.as_mut().reset(self.deadline);
+        }
         loop {
+            ready!(self.timer.as_mut().poll(context));
             if Instant::now() >= self.deadline {
                 return Poll::Ready(());
             }
-            if self.timer.deadline() != self.deadline {
-                self.timer.as_mut().reset(self.deadline);
-            }
-            ready!(self.timer.as_mut().poll(context));
+            self.timer.as_mut().reset(self.deadline);
         }
     }
 

@@ -26,7 +26,7 @@ mod unread_body;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
-pub use accept::{BEYOND_LIMIT, ConnectionAcceptor, accept};
+pub use accept::{BEYOND_LIMIT, ConnectionAcceptor, OpenConnections, accept};
 pub use arrival::Arrival;
 pub(crate) use arrival::head_bytes;
 pub use batch::{Answered, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered};
@@ -34,7 +34,7 @@ pub use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub use in_flight::InFlightPermit;
 pub use listeners::Listeners;
-pub use routes::{Endpoint, ResponseFuture, Routes};
+pub use routes::{Endpoint, ResponseFuture, Routes, Shortcuts};
 pub use streams::Streams;
 
 /// Forbids cross-origin embedding of any response.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::Method;
 use axum::http::request::Parts;
+use axum::http::{Method, Version};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use tower::Service as _;
@@ -18,22 +18,40 @@ pub type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 /// A handler with its layers.
 pub type Endpoint = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
 
+/// Endpoints that connections call directly. The router has the same ones, but its matching, boxing
+/// and cloning cost up to a seventh of a request.
+#[derive(Default)]
+#[expect(missing_debug_implementations, reason = "endpoints are closures")]
+pub struct Shortcuts {
+    /// POST routes of HTTP/2, by path.
+    pub grpc: Vec<(String, Endpoint)>,
+    /// Routes of HTTP/1, by method and path prefix. hyper adds `Content-Length` as the router would.
+    pub rest: Vec<(Method, String, Endpoint)>,
+}
+
+impl Shortcuts {
+    fn find(&self, request: &Request) -> Option<&Endpoint> {
+        let (method, path) = (request.method(), request.uri().path());
+        if request.version() == Version::HTTP_2 {
+            let (_, endpoint) = self.grpc.iter().find(|(name, _)| name == path)?;
+            return (method == Method::POST).then_some(endpoint);
+        }
+        self.rest.iter().find_map(|(own, prefix, endpoint)| {
+            (own == method && path.starts_with(prefix)).then_some(endpoint)
+        })
+    }
+}
+
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "endpoints are closures")]
 pub struct Routes {
     pub router: Router,
-    /// POST routes that HTTP/2 connections call directly, by path. The router has the same
-    /// endpoints, but its boxing and cloning cost a seventh of a gRPC call.
-    shortcuts: Arc<[(String, Endpoint)]>,
+    shortcuts: Arc<Shortcuts>,
     batched: Option<Arc<dyn BatchRoute>>,
 }
 
 impl Routes {
-    pub fn new(
-        router: Router,
-        shortcuts: Vec<(String, Endpoint)>,
-        batched: Option<Arc<dyn BatchRoute>>,
-    ) -> Self {
+    pub fn new(router: Router, shortcuts: Shortcuts, batched: Option<Arc<dyn BatchRoute>>) -> Self {
         Self { router, shortcuts: shortcuts.into(), batched }
     }
 
@@ -44,10 +62,7 @@ impl Routes {
     }
 
     pub(super) fn call(&self, request: Request) -> ResponseFuture {
-        let path = request.uri().path();
-        if request.method() == Method::POST
-            && let Some((_, endpoint)) = self.shortcuts.iter().find(|(name, _)| name == path)
-        {
+        if let Some(endpoint) = self.shortcuts.find(&request) {
             return endpoint(request);
         }
         // A router is always ready, so `poll_ready` is not needed.
@@ -57,6 +72,6 @@ impl Routes {
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Self {
-        Self::new(router, Vec::new(), None)
+        Self::new(router, Shortcuts::default(), None)
     }
 }

@@ -65,11 +65,24 @@ pub fn layered(
     name: &str,
     policy: Policy,
 ) -> MethodRouter {
+    layered_with(methods, context, name, policy, |_, _| {})
+}
+
+/// Like [`layered`], and shows each method's endpoint to `inspect`.
+pub fn layered_with(
+    methods: impl IntoIterator<Item = (MethodFilter, BoxHandler)>,
+    context: &RequestContext,
+    name: &str,
+    policy: Policy,
+    mut inspect: impl FnMut(MethodFilter, &Endpoint),
+) -> MethodRouter {
     let rejected = Policy { is_data: false, liveness: None, ..policy };
     let reject = BoxHandler::new(no_method).behind(RouteLayer::unmeasured(context, name, rejected));
     let layer = RouteLayer::of(context, name, policy);
     let add = |router: MethodRouter, (method, handler): (MethodFilter, BoxHandler)| {
-        router.on_service(method, as_service(handler.behind(layer.clone())))
+        let endpoint = handler.behind(layer.clone());
+        inspect(method, &endpoint);
+        router.on_service(method, as_service(endpoint))
     };
     methods.into_iter().fold(MethodRouter::new(), add).fallback_service(as_service(reject))
 }

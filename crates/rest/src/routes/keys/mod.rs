@@ -11,7 +11,7 @@ mod wait;
 
 use axum::Json;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use utoipa::openapi::path::{Parameter, ParameterIn};
@@ -37,7 +37,8 @@ pub(crate) use envelope::RawValue;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
-        Declared::data(routes!(read::get, read::head, put, patch, delete)),
+        Declared::data(routes!(read::get, read::head, put, patch, delete))
+            .with_shortcuts(&[Method::GET, Method::PUT]),
         Declared::data(routes!(list::list, delete_range::delete_range)),
     ]
 }
