@@ -232,7 +232,15 @@ impl Host {
     pub(crate) fn install(&mut self, sent: &mut Vec<Packet>) -> Effects {
         let (from, meta) = self.installing.take().expect("a snapshot waits");
         let last = meta.last;
+        let newest = self.newest_write();
         while self.write_next() {}
+        // Raft still waits for the report of these writes.
+        self.queue.extend(newest.map(|io| Write {
+            io,
+            hard_state: None,
+            amnesia: None,
+            entries: Vec::new(),
+        }));
         for disk in [&mut self.log, &mut self.disk] {
             if disk.at(meta.last.index).is_none_or(|entry| entry.id != meta.last) {
                 disk.entries.clear();

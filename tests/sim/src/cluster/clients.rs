@@ -210,7 +210,7 @@ impl Sim {
                     self.lease = granted.id;
                 }
             }
-            Wait::Command(nth) => self.check_result(nth, answer),
+            Wait::Command(nth) => self.check_result(node, nth, answer),
             Wait::Fresh => self.fresh = matches!(answer, Answer::Write(Ok(_), _)),
             Wait::Call(ticket) => self.answer_call(node, ticket, answer),
         }

@@ -181,9 +181,11 @@ impl Sim {
         self.event(node, Event::Propose(vec![(Wait::Command(nth), payload)]))
     }
 
-    pub(super) fn check_result(&mut self, nth: usize, answer: Answer) {
+    pub(super) fn check_result(&mut self, node: usize, nth: usize, answer: Answer) {
         let Answer::Write(Ok(applied), _) = answer else { return };
-        if let Err(why) = self.model.check_result(&self.sent[nth], &applied) {
+        let index = self.nodes[node].core.as_ref().expect("it has responded").applied().0;
+        self.model.unchecked.push((index, self.sent[nth].clone(), applied.clone()));
+        if let Err(why) = self.model.check_results() {
             self.wrong = Some(why);
         }
         let is_nested = |result: &state::OpResult| matches!(result, state::OpResult::Txn { .. });
@@ -223,6 +225,7 @@ impl Sim {
                 self.check_loss_event(&loss.detail)?;
             }
         }
+        self.model.check_results().map_err(Violation)?;
         self.record_history(&entries);
         let view = View::new(snapshot);
         self.check_applied_once(&view, &entries)?;

@@ -49,6 +49,9 @@ pub(super) struct Model {
     /// The index and result of each entry, by its payload without the caller. Only these payloads
     /// are modelled.
     results: BTreeMap<Bytes, Vec<(u64, Applied)>>,
+    /// Results that clients have received, each with its node's applied index. The model lags while
+    /// that node's copy of an entry is corrupt.
+    pub(super) unchecked: Vec<(u64, Command, Applied)>,
 }
 
 impl Default for Model {
@@ -60,6 +63,7 @@ impl Default for Model {
             events: EventModel::default(),
             versions,
             results: BTreeMap::new(),
+            unchecked: Vec::new(),
         }
     }
 }
@@ -95,8 +99,14 @@ impl Model {
         self.results.entry(payload).or_default().push((index, result));
     }
 
-    /// Checks a result that a client received. The same command may have been sent several times.
-    pub(super) fn check_result(&self, command: &Command, actual: &Applied) -> Result<(), String> {
+    /// Checks the results whose entries the model has seen.
+    pub(super) fn check_results(&mut self) -> Result<(), String> {
+        let due: Vec<_> = self.unchecked.extract_if(.., |it| it.0 <= self.applied).collect();
+        due.iter().try_for_each(|(_, command, actual)| self.check_result(command, actual))
+    }
+
+    /// The same command may have been sent several times.
+    fn check_result(&self, command: &Command, actual: &Applied) -> Result<(), String> {
         let results = &self.results[&command.encode()];
         if results.iter().any(|(index, result)| normalize(actual.clone(), *index) == *result) {
             return Ok(());
