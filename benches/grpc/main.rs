@@ -119,7 +119,12 @@ impl Channel {
         builder.data_frame_budget(16 << 20);
         let (socket, flusher) = cork::cork(load.server.connect().await);
         let (sender, connection) = builder.handshake(socket).await.expect("HTTP/2");
-        tokio::spawn(async move { flusher.run(connection).await });
+        let mut connection = Box::pin(connection);
+        tokio::spawn(std::future::poll_fn(move |context| {
+            let polled = connection.as_mut().poll(context);
+            flusher.flush(context);
+            polled
+        }));
         Self { sender, load: load.clone() }
     }
 

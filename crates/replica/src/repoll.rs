@@ -6,7 +6,7 @@
 //! that. A `SharedTask` does the same for a connection that other threads give work to.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -40,6 +40,15 @@ impl Wake for Signal {
 }
 
 impl Signal {
+    fn poll_if_woken<T>(
+        self: &Arc<Self>,
+        future: Pin<&mut (dyn Future<Output = T> + Send)>,
+        context: &Context<'_>,
+    ) -> Poll<T> {
+        self.task.register(context.waker());
+        if self.state.load(Ordering::Acquire) == ASLEEP { Poll::Pending } else { self.poll(future) }
+    }
+
     fn poll<T>(self: &Arc<Self>, mut future: Pin<&mut (dyn Future<Output = T> + Send)>) -> Poll<T> {
         let waker = Waker::from(Arc::clone(self));
         for _ in 0..POLLS {
@@ -68,12 +77,30 @@ pub async fn repolled<T>(mut future: Pin<&mut (dyn Future<Output = T> + Send)>) 
 /// also waits for: polling a channel takes a lock that all its receivers share.
 pub async fn when_woken<T>(mut future: Pin<&mut (dyn Future<Output = T> + Send)>) -> T {
     let signal = Arc::new(Signal { state: WOKEN.into(), task: AtomicWaker::new() });
+    poll_fn(|context| signal.poll_if_woken(future.as_mut(), context)).await
+}
+
+/// Like [`when_woken`], and calls `flush` after each poll. If the future `has_output`, the other ready
+/// tasks run first. Many connections then run the same code in a row, while it is in the CPU's caches.
+pub async fn flushed_later<T>(
+    mut future: Pin<&mut (dyn Future<Output = T> + Send)>,
+    has_output: impl Fn() -> bool,
+    flush: impl Fn(&mut Context<'_>),
+) -> T {
+    let signal = Arc::new(Signal { state: WOKEN.into(), task: AtomicWaker::new() });
+    // A socket keeps one waker for writes, and the future may wait for it too.
+    let waker = Waker::from(Arc::clone(&signal));
+    let mut has_yielded = false;
     poll_fn(|context| {
-        signal.task.register(context.waker());
-        if signal.state.load(Ordering::Acquire) == ASLEEP {
-            return Poll::Pending;
+        let polled = signal.poll_if_woken(future.as_mut(), context);
+        has_yielded = !has_yielded
+            && polled.is_pending()
+            && has_output()
+            && pin!(tokio::task::yield_now()).poll(context).is_pending();
+        if !has_yielded {
+            flush(&mut Context::from_waker(&waker));
         }
-        signal.poll(future.as_mut())
+        polled
     })
     .await
 }
@@ -129,7 +156,6 @@ impl SharedTask {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
     use std::sync::atomic::AtomicU32;
     use std::sync::mpsc;
     use std::time::Duration;
@@ -187,6 +213,27 @@ mod tests {
         own.wake();
         assert_eq!(task.0.load(Ordering::Relaxed), 1);
         assert!(poll(Waker::noop()).is_some());
+    }
+
+    #[test]
+    fn output_is_flushed_after_one_yield_and_a_blocked_flush_wakes_the_future() {
+        let (polls, (sender, flushes)) = (AtomicU32::new(0), mpsc::channel());
+        let future = pin!(poll_fn(|_| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            Poll::<()>::Pending
+        }));
+        let flush = |it: &mut Context<'_>| drop(sender.send(it.waker().clone()));
+        let (mut future, task) =
+            (pin!(flushed_later(future, || true, flush)), Arc::<Task>::default());
+        let waker = Waker::from(task.clone());
+        let mut turn = || {
+            assert!(future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            (polls.load(Ordering::Relaxed), task.0.load(Ordering::Relaxed))
+        };
+        assert!(turn() == (1, 1) && flushes.try_recv().is_err());
+        assert_eq!(turn(), (1, 1));
+        flushes.try_recv().expect("a flush").wake();
+        assert_eq!(turn(), (2, 3));
     }
 
     #[test]

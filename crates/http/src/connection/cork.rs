@@ -26,15 +26,8 @@ pub(super) fn cork<S: AsyncWrite>(stream: S) -> (Corked<S>, Flusher<S>) {
 }
 
 impl<S: AsyncWrite + Unpin> Flusher<S> {
-    /// Runs the future that uses the stream, and flushes whenever it waits.
-    pub(super) async fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        let mut future = pin!(future);
-        poll_fn(|context| {
-            let polled = future.as_mut().poll(context);
-            self.flush(context);
-            polled
-        })
-        .await
+    pub(super) fn has_output(&self) -> bool {
+        self.0.upgrade().is_some_and(|stream| !Corked(stream).lock().buffer().is_empty())
     }
 
     /// Sends as much as the socket takes now.
@@ -46,7 +39,8 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
         .await;
     }
 
-    fn flush(&self, context: &mut Context<'_>) {
+    /// Call it whenever the future that uses the stream waits.
+    pub(super) fn flush(&self, context: &mut Context<'_>) {
         if let Some(stream) = self.0.upgrade().map(Corked) {
             // Flushes even if the future has exhausted tokio's cooperative budget. After an error,
             // its next read or write finds the connection closed.

@@ -42,7 +42,7 @@ use super::responder::{RequestBody, Responder, SEND_BUFFER, StreamRequest};
 use super::stream::Stream;
 use super::streams::{CONNECTION_WINDOW, STREAM_WINDOW, Streams};
 use super::table::Connection;
-use replica::repoll::{repolled, when_woken};
+use replica::repoll::{flushed_later, when_woken};
 use service::admission::{Charge, Purpose};
 use settings::Config;
 
@@ -85,11 +85,14 @@ pub(super) async fn serve(
     };
     let requests =
         pin!(take_requests(stream, &flusher, routes, client, config, permit, &is_stopped));
-    tokio::select! {
-        biased;
-        never = stop => never,
-        ending = flusher.run(repolled(requests)) => ending,
-    }
+    let served = pin!(async {
+        tokio::select! {
+            biased;
+            never = stop => never,
+            ending = requests => ending,
+        }
+    });
+    flushed_later(served, || flusher.has_output(), |context| flusher.flush(context)).await
 }
 
 async fn take_requests(

@@ -61,8 +61,8 @@ use telemetry::metrics::Metrics;
 
 use credentials::Credentials;
 use handle::Shared;
+use handle::batches::Batches;
 use handle::forwarding::ForwardedRenewals;
-use handle::read_batches::ReadBatches;
 use handle::renewals::Renewals;
 use handle::snapshot_receiver::SnapshotReceiver;
 use options::{
@@ -236,7 +236,7 @@ impl Node {
                 scrubbing: Arc::clone(&scrubber.busy),
                 changes,
                 time_ms: core.time_ms(),
-                read_batches: ReadBatches::default(),
+                batches: Batches::new(inbox.clone()),
                 forwarded_renewals: ForwardedRenewals::default(),
                 renewals: Renewals::default(),
                 accounts: Arc::clone(&accounts),

@@ -2,6 +2,7 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
+pub(super) mod batches;
 mod displaced;
 pub(super) mod duplicates;
 pub(super) mod forwarding;
@@ -10,7 +11,6 @@ mod leader_probe;
 mod maintenance;
 mod members;
 mod peer_streams;
-pub(super) mod read_batches;
 mod reads;
 pub(super) mod renewals;
 mod salvage;
@@ -42,12 +42,12 @@ use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
 use super::watch::{Changes, WatchAdmission, WatchPermit};
 use crate::peers::Peers;
+use batches::Batches;
 use duplicates::Duplicates;
 use engine::bootstrap::InitialMember;
 use engine::{AccountsMirror, Process, Refusal, Unavailable};
 use forwarding::ForwardedRenewals;
 use raft::types::{ClusterId, NodeId};
-use read_batches::ReadBatches;
 use renewals::Renewals;
 use snapshot_receiver::SnapshotReceiver;
 use store::{Disk, Published};
@@ -112,7 +112,7 @@ pub(super) struct Shared {
     pub(super) changes: Arc<Changes>,
     /// The replicated clock in milliseconds.
     pub(super) time_ms: Arc<AtomicU64>,
-    pub(super) read_batches: ReadBatches,
+    pub(super) batches: Arc<Batches>,
     pub(super) forwarded_renewals: ForwardedRenewals,
     pub(super) renewals: Renewals,
     pub(super) accounts: Arc<AccountsMirror>,

@@ -88,7 +88,7 @@ impl Handle {
         let mut leader = self.shared.leader.clone();
         loop {
             leader.mark_unchanged();
-            match timeout_at(deadline, self.confirm_read(consistency)).await {
+            match timeout_at(deadline, self.shared.batches.confirm_read(consistency)).await {
                 Ok(Ok(Readable::Yes)) => {
                     let view = self.local_view()?;
                     if !self.is_initialized() {

@@ -8,9 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
 use crate::node::clock::wall_ms;
-use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::status::RoleName;
-use crate::node::runtime::task::{Task, Waiter};
 use crate::peers;
 use engine::{
     Attempt, PendingWrite, Reauthorize, Unavailable, WriteError, WriteReceipt, WriteResult,
@@ -258,16 +256,7 @@ impl Handle {
         payload: Bytes,
         deadline: Instant,
     ) -> WriteResult<(Applied, u64)> {
-        let (waiter, answer) = Waiter::new(Waiter::Command);
-        let task = Task::Propose(waiter, payload);
-        self.shared.inbox.submit(task).await.map_err(|error| match error {
-            SubmitError::Full => WriteError::Overloaded,
-            SubmitError::Stopped => WriteError::Draining,
-        })?;
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(WriteError::Unknown("the node stopped")),
-            Err(_) => Err(WriteError::Unknown("not confirmed in time")),
-        }
+        let result = timeout_at(deadline, self.shared.batches.propose(payload)).await;
+        result.unwrap_or(Err(WriteError::Unknown("not confirmed in time")))
     }
 }

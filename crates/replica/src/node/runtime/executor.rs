@@ -22,10 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Instant;
 
-use tokio::sync::mpsc;
+use bytes::Bytes;
+use tokio::sync::mpsc::{self, error::TrySendError};
 
-use super::task::Task;
+use super::task::{Task, Waiter};
 use super::threads::{Ended, NodeLoop};
+use engine::{Answer, WriteError};
 
 /// Commands wait for the next batch.
 pub(crate) const COMMANDS: u8 = 1;
@@ -127,41 +129,26 @@ impl<T: Runnable> Inbox<T> {
     /// Submits a task unless the inbox is full.
     pub(crate) fn try_send(&self, task: Task) -> Result<(), SubmitError> {
         let batch = batch_of(&task);
-        self.put(task)?;
+        self.sender.try_send(task).map_err(|error| match error {
+            TrySendError::Full(_) => SubmitError::Full,
+            TrySendError::Closed(_) => SubmitError::Stopped,
+        })?;
         self.run_unless_batched(batch);
         Ok(())
     }
 
-    fn put(&self, task: Task) -> Result<(), SubmitError> {
-        self.sender.try_send(task).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => SubmitError::Full,
-            mpsc::error::TrySendError::Closed(_) => SubmitError::Stopped,
-        })
+    /// Queues a command for [`Inbox::run_commands`], or rejects it.
+    pub(crate) fn queue_command(&self, waiter: Waiter, payload: Bytes) {
+        let error = match self.sender.try_reserve() {
+            Ok(room) => return room.send(Task::Propose(waiter, payload)),
+            Err(TrySendError::Full(())) => WriteError::Overloaded,
+            Err(TrySendError::Closed(())) => WriteError::Draining,
+        };
+        waiter.answer(Answer::Write(Err(error), 0));
     }
 
-    /// Like [`Inbox::try_send`], for writes. It yields to the runtime first, so that one step
-    /// handles the commands of all requests that are ready. The yield costs some thousand
-    /// instructions, which is less than a step or a sync.
-    ///
-    /// A request that is dropped while it yields runs no step. No client waits for its task then,
-    /// and the next step finds it, after a tick at the latest.
-    ///
-    /// Not an `async fn`, whose future would have room for two tasks.
-    pub(crate) fn submit(&self, task: Task) -> impl Future<Output = Result<(), SubmitError>> {
-        let batch = batch_of(&task);
-        let queued = self.put(task);
-        async move {
-            queued?;
-            if self.can_wait(batch) {
-                return Ok(());
-            }
-            tokio::task::yield_now().await;
-            // An empty inbox means that another thread has taken the task and runs the step.
-            if self.sender.capacity() < self.sender.max_capacity() {
-                self.run_unless_batched(batch);
-            }
-            Ok(())
-        }
+    pub(crate) fn run_commands(&self) {
+        self.run_unless_batched(COMMANDS);
     }
 
     /// Like [`Inbox::send`], for threads outside the runtime.
@@ -314,12 +301,8 @@ mod tests {
     use std::sync::mpsc as std_mpsc;
     use std::time::Duration;
 
-    use bytes::Bytes;
-    use futures_util::FutureExt as _;
-
     use super::*;
-    use crate::node::runtime::task::Waiter;
-    use engine::{Answer, Event, WriteError};
+    use engine::Event;
 
     /// No deadline wakes the node in this test, so an overlooked task would wait for ever.
     const NEVER: Duration = Duration::from_secs(3600);
@@ -406,10 +389,6 @@ mod tests {
     fn concurrent_commands_share_a_sync() {
         let (toy, inbox, _jobs) = Toy::new();
         *inbox.executor.node.lock().expect("no panic") = Some(toy);
-        let submit = || {
-            let (waiter, _) = Waiter::new(Waiter::Command);
-            Box::pin(inbox.submit(Task::Propose(waiter, Bytes::new())))
-        };
         let finish_sync = || inbox.synced(Task::Event(Event::StepDown)).expect("the node is there");
         let syncing = || {
             let node = inbox.executor.node.lock().expect("no panic");
@@ -417,9 +396,10 @@ mod tests {
         };
 
         for count in [3, 2, 1] {
-            let mut commands: Vec<_> = (0..count).map(|_| submit()).collect();
-            assert!(commands.iter_mut().all(|command| command.now_or_never().is_none()));
-            assert!(commands.iter_mut().all(|command| command.now_or_never() == Some(Ok(()))));
+            for _ in 0..count {
+                inbox.queue_command(Waiter::new(Waiter::Command).0, Bytes::new());
+            }
+            inbox.run_commands();
             assert_eq!(syncing(), count, "they share a sync");
             finish_sync();
         }
@@ -466,7 +446,7 @@ mod tests {
                             }
                         };
                         if request % 2 == 0 {
-                            inbox.submit(task).await.expect("there is room");
+                            inbox.try_send(task).expect("there is room");
                         } else {
                             inbox.send(task).await.expect("the node is there");
                         }
