@@ -29,6 +29,7 @@ mod logins;
 mod logs;
 mod long_reads;
 mod names;
+mod open_connections;
 mod openapi;
 mod owners;
 mod parsing;

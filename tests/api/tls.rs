@@ -686,3 +686,33 @@ fn a_node_that_is_behind_skips_the_handshakes_of_clients_that_have_left() {
     assert!(is_served(&patient));
     assert_eq!(gone.into_iter().filter(is_served).count(), 0);
 }
+
+#[test]
+fn p384_is_used_only_if_the_client_has_nothing_faster() {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::crypto::{CryptoProvider, ring::default_provider};
+
+    let (authority, runtime) = (Authority::new("ours"), runtime());
+    let mut cluster = Cluster::new(1, "");
+    secure(&cluster.nodes[0], &authority);
+    cluster.nodes[0].spawn();
+    runtime.block_on(async { client(&cluster.nodes, &authority).put("k", "v").await }).unwrap();
+    let addr = cluster.nodes[0].addr;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(authority.0.der().clone()).unwrap();
+    for version in rustls::ALL_VERSIONS {
+        for kx_groups in [vec![SECP384R1, X25519], vec![SECP384R1, SECP256R1], vec![SECP384R1]] {
+            let expected = kx_groups.last().map(|it| it.name());
+            let provider = Arc::new(CryptoProvider { kx_groups, ..default_provider() });
+            let config = rustls::ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_no_client_auth();
+            let mut tls =
+                rustls::ClientConnection::new(Arc::new(config), addr.ip().into()).unwrap();
+            tls.complete_io(&mut std::net::TcpStream::connect(addr).unwrap()).unwrap();
+            assert_eq!(tls.negotiated_key_exchange_group().map(|it| it.name()), expected);
+        }
+    }
+}
