@@ -148,8 +148,9 @@ ROWS = {
     "Disk": [
         graph("Sync latency", "s", "p99. Every write waits for a log sync.",
               (quantile(0.99, "mmapd_mmap_msync_duration_seconds", FILE), "{{file}}, {{instance}}")),
-        graph("Syncs", "ops", "A failed sync terminates the process.",
+        graph("Syncs and remaps", "ops", "A failed sync terminates the process. Each new file needs a remap.",
               (rate("mmapd_mmap_msyncs_total", FILE), "{{file}}, {{instance}}"),
+              (rate("mmapd_mmap_remaps_total", FILE), "remaps: {{file}}, {{instance}}"),
               (rate("mmapd_mmap_msync_errors_total", FILE), "failed: {{file}}, {{instance}}")),
         graph("Bytes synced", "Bps", "In the ranges that were synced.",
               (rate("mmapd_mmap_msync_bytes_total", FILE), "{{file}}, {{instance}}")),

@@ -313,7 +313,6 @@ def grafana():
             need("$" not in expr, f"grafana: {title} uses an unknown variable: {expr}")
             rules.append({"record": "query", "expr": expr, "labels": {"number": str(len(rules))}})
     shown = set(metrics_in(" ".join(target["expr"] for panel in panels for target in panel["targets"])))
-    shown.add("mmapd_mmap_remaps_total")  # Always 0.
     need(shown == METRICS, f"grafana: no panel shows {', '.join(METRICS - shown)}")
     queries = WORK / "queries.yml"
     queries.write_text(json.dumps({"groups": [{"name": "queries", "rules": rules}]}))

@@ -38,6 +38,7 @@ function Figures({ statuses }: Props): VNode {
     return {
       Mapped: size(get("mapped_bytes")),
       Resident: size(get("resident_bytes")),
+      Remaps: count(get("remaps_total")),
       Syncs: count(get("msyncs_total")),
       "Sync p99": latency(quantileMs(0.99, first, last, `mmap_msync_duration_seconds_bucket{file="${name}"`)),
       Synced: size(get("msync_bytes_total")),

@@ -57,6 +57,8 @@ const BATCH_ENTRIES: [f64; 13] =
 
 const COMMIT_LATENCY: &str = "mmapd_raft_commit_latency_seconds";
 const ROUND_TRIP: &str = "mmapd_raft_peer_round_trip_seconds";
+const HAS_LEADER: &str = "mmapd_raft_has_leader";
+const HAS_LEADER_HELP: &str = "1 if this node knows a leader, else 0";
 const MSYNC_DURATION: &str = "mmapd_mmap_msync_duration_seconds";
 const BATCH: &str = "mmapd_log_batch_entries";
 const CHECKPOINT_DURATION: &str = "mmapd_db_checkpoint_duration_seconds";
@@ -136,6 +138,7 @@ pub struct Metrics {
 /// The metrics of the log's or the database's mapped files.
 #[derive(Clone, Debug)]
 pub struct FileMetrics {
+    remaps: Counter,
     msyncs: Counter,
     msync_errors: Counter,
     msync_duration: Histogram,
@@ -273,7 +276,7 @@ impl Metrics {
             ),
             role: gauge("mmapd_raft_role", "0 follower, 1 candidate, 2 leader, 3 learner"),
             term: gauge("mmapd_raft_term", "Current term"),
-            has_leader: gauge("mmapd_raft_has_leader", "1 if this node knows a leader, else 0"),
+            has_leader: gauge(HAS_LEADER, HAS_LEADER_HELP),
             commit_latency: histogram(
                 COMMIT_LATENCY,
                 "Time from proposal to commit, on the leader",
@@ -589,12 +592,18 @@ impl ScrubMetrics {
     }
 }
 
+/// The metrics of a node that has no cluster yet. The zeros of other gauges would raise false alerts.
+#[must_use]
+pub fn render_waiting() -> String {
+    format!("# HELP {HAS_LEADER} {HAS_LEADER_HELP}\n# TYPE {HAS_LEADER} gauge\n{HAS_LEADER} 0\n")
+}
+
 impl FileMetrics {
     fn register(r: &Declare<'_>, file: &'static str) -> Self {
         let labels = [("file", file)];
-        let help = "Times a file was mapped again; always 0, because files are mapped once";
-        r.counter("mmapd_mmap_remaps_total", help, &labels).absolute(0);
+        let help = "New memory maps: of each log segment, and of the database at a start, defragmentation or snapshot";
         Self {
+            remaps: r.counter("mmapd_mmap_remaps_total", help, &labels),
             msyncs: r.counter("mmapd_mmap_msyncs_total", "Syncs that succeeded", &labels),
             msync_errors: r.counter(
                 "mmapd_mmap_msync_errors_total",
@@ -646,8 +655,9 @@ impl FileMetrics {
         self.msync_errors.increment(1);
     }
 
-    /// Adds the address space of a new map.
+    /// Counts a new map, and adds its address space.
     pub fn mapped(&self, bytes: u64) {
+        self.remaps.increment(1);
         self.mapped_bytes.increment(lossy(bytes));
     }
 

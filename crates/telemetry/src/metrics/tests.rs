@@ -153,6 +153,7 @@ fn syncs_and_maps_are_counted_by_file() {
     let text = registry.render();
     for line in [
         "mmapd_mmap_mapped_bytes{file=\"db\"} 1048576\n",
+        "mmapd_mmap_remaps_total{file=\"db\"} 2\n",
         "mmapd_mmap_msyncs_total{file=\"db\"} 1\n",
         "mmapd_mmap_msync_bytes_total{file=\"db\"} 8192\n",
         "mmapd_mmap_msync_duration_seconds_bucket{file=\"db\",le=\"0.0001\"} 0\n",
