@@ -476,7 +476,12 @@ impl Layers {
             // The parser quotes the line. If the line may contain a secret, report only its number.
             let is_harmless = at.as_deref().is_some_and(|key| self.is_harmless(key));
             let word = start.filter(|_| is_harmless).and_then(|start| bare_word(&text, start));
-            let remedy = if error.message().starts_with("unknown field") {
+            let unknown = error.message().strip_prefix("unknown field `");
+            let unknown = unknown.and_then(|it| it.split('`').next());
+            let remedy = if let Some("port" | "host" | "bind" | "address" | "listen") = unknown {
+                "set node.listen instead, as in `listen = \"127.0.0.1:3001\"` below `[node]`"
+                    .to_owned()
+            } else if unknown.is_some() {
                 "remove the key or correct its spelling".to_owned()
             } else if let Some(word) = word {
                 format!("a string needs quotes: write {word:?}")
