@@ -1,4 +1,4 @@
-// Opens /docs in headless Chromium, writes a value, selects the whole API and reads the status as a person would,
+// Opens /docs in headless Chromium, writes a value, follows the link to all routes and reads the status as a person would,
 // and fails if any request would leave this machine.
 //
 //   NODE_PATH=.../node_modules node tests/openapi/docs.mjs http://127.0.0.1:3001 docs.png profile-folder
@@ -69,12 +69,14 @@ try {
   const put = await execute("put", "/v1/keys/{key}", (block) => block.locator("textarea").fill("typed here"));
   const written = await (await fetch(`${base}/v1/keys/color`)).text();
   if (written !== "typed here") problems.push(`what was typed became ${written}`);
+  // As `mmapctl put` stores it: without a content type.
+  await fetch(`${base}/v1/keys/color`, { method: "PUT", body: new TextEncoder().encode("<b>grün</b>") });
   const read = await execute("get", "/v1/keys/{key}");
-  if (!read.body.includes(written)) problems.push(`the value is shown as ${read.body.slice(0, 400)}`);
+  if (!read.body.includes("<b>grün</b>")) problems.push(`the value is shown as ${read.body.slice(0, 400)}`);
   console.log(`${await page.locator(".opblock").count()} operations for applications; an opened PUT is ${put.height} px high`);
   if (put.height > MAX_HEIGHT) problems.push(`an opened PUT is higher than ${MAX_HEIGHT} px`);
 
-  await page.locator(".topbar select").selectOption("/openapi.json");
+  await page.goto(await page.getByRole("link", { name: "Raft" }).evaluate((link) => link.href));
   await page.locator('.opblock-summary-path[data-path="/v1/raft/vote"]').waitFor();
   const { block, status, body } = await execute("get", "/v1/status");
   if (!body.includes("applied_index")) problems.push(`an odd body: ${body.slice(0, 400)}`);

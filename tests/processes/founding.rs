@@ -71,6 +71,7 @@ fn nodes_without_their_volumes_found_no_second_cluster() {
     for node in &cluster.nodes[1..] {
         waits_for(node, "already belongs to a cluster");
         waits_for(node, "mount their volume");
+        assert_eq!(node.client().get("/metrics").unwrap().status, 503, "alerts count it as down");
     }
     assert_eq!(cluster.nodes[0].client().get("/readyz").expect("an answer").status, 503);
     assert!(cluster.nodes[0].runs(), "the one with the data goes on");
@@ -418,4 +419,25 @@ fn a_single_node_with_data_rejects_a_member_list_until_its_members_have_joined()
     let listed = node(1, &list);
     is_written(&listed, "c", "1");
     assert_eq!(listed.client().read("a").unwrap().text(), "1");
+}
+
+#[test]
+fn a_node_that_waits_for_its_peers_serves_its_pages_and_one_metric() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    fs::write(&secret, "0123456789abcdef".repeat(4)).unwrap();
+    let secured = format!("[auth]\nrequired = true\npeer_secret = {secret:?}");
+    for (settings, scrape_status) in [("", 200), (&secured[..], 401)] {
+        let mut cluster = Cluster::new(3, settings);
+        cluster.nodes[0].spawn();
+        waits_for(&cluster.nodes[0], "waiting to bootstrap");
+        let get = |path| cluster.nodes[0].client().get(path).unwrap();
+        for path in ["/docs/", "/docs/index.css", "/ui", "/v1/openapi-app.json", "/openapi.json"] {
+            assert_eq!(get(path).status, 200, "{path}");
+        }
+        assert_eq!(get("/health").status, 503);
+        let scrape = get("/metrics");
+        assert_eq!(scrape.status, scrape_status, "{}", scrape.text());
+        assert_eq!(scrape.text().ends_with("\nmmapd_raft_has_leader 0\n"), scrape_status == 200);
+    }
 }

@@ -21,7 +21,9 @@ use super::openapi::describe;
 use super::shared_answers;
 
 const DESCRIPTION: &str = "The operations that applications use. Any node serves any request, and \
-    reads and writes are linearizable by default. `/v1/openapi.json` describes the whole API.";
+    reads and writes are linearizable by default. \
+    [All routes, including those of the cluster and of Raft](/docs/?urls.primaryName=All+routes), \
+    are described by `/openapi.json`.";
 
 const TAGS: [&str; 4] = ["keys", "transactions", "leases", "locks"];
 /// The operations with these tags that serve tools rather than applications.

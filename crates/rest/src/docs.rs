@@ -21,6 +21,7 @@ use service::RequestContext;
 use utoipa_swagger_ui::Config;
 
 const FOLDER: &str = "/docs/";
+pub(crate) const PATHS: [&str; 3] = ["/docs", FOLDER, "/docs/{*rest}"];
 /// The pages may load their own files, and inline images and styles.
 const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
     style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
@@ -34,8 +35,7 @@ const OWN_FILES: [(&str, &str, &str); 2] = [
 pub fn router(context: &RequestContext) -> Router {
     let layer = RouteLayer::unmeasured(context, "/docs", Policy::of(Audience::Everyone));
     let route = method_route(MethodFilter::GET, BoxHandler::new(public).behind(layer));
-    let paths = ["/docs", FOLDER, "/docs/{*rest}"];
-    paths.iter().fold(Router::new(), |router, path| router.route(path, route.clone()))
+    PATHS.iter().fold(Router::new(), |router, path| router.route(path, route.clone()))
 }
 
 fn file(uri: &Uri) -> Result<Response, HttpError> {
@@ -55,12 +55,14 @@ fn file(uri: &Uri) -> Result<Response, HttpError> {
     Ok(([(header::CONTENT_TYPE, file.content_type)], encoding, file.bytes).into_response())
 }
 
+async fn public(context: RequestContext, uri: Uri) -> Result<Response, HttpError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    Ok(answer(&uri))
+}
+
 /// Everyone gets the same files. Browsers revalidate them, since the next version may have others.
-async fn public(context: RequestContext, uri: Uri) -> Response {
-    let mut response = match context.allow(&[Permission::all(Verb::Probe)]) {
-        Ok(()) => file(&uri).into_response(),
-        Err(error) => HttpError(error).into_response(),
-    };
+pub(crate) fn answer(uri: &Uri) -> Response {
+    let mut response = file(uri).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));

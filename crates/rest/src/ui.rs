@@ -6,7 +6,7 @@
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::MethodFilter;
 
@@ -37,7 +37,10 @@ fn content_type(name: &str) -> &'static str {
 }
 
 /// Serves a file. Clients must revalidate it, because the next version may reuse its name.
-fn answer(name: &str, asked: &HeaderMap) -> Result<Response, ApiError> {
+pub(crate) fn answer(request: &Request) -> Result<Response, ApiError> {
+    query::<()>(request.uri())?;
+    let name = request.uri().path().strip_prefix("/ui/").unwrap_or("index.html");
+    let asked = request.headers();
     let file = dashboard::FILES.iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| ApiError::NotFound("the dashboard has no such file".into()))?;
     let gzip = file.gzip.filter(|_| accept::takes_gzip(asked));
@@ -97,8 +100,7 @@ async fn page_without_slash(context: RequestContext) -> Result<Redirect, HttpErr
 )]
 pub(crate) async fn page(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
-    query::<()>(request.uri())?;
-    answer("index.html", request.headers()).map_err(HttpError)
+    answer(&request).map_err(HttpError)
 }
 
 /// A file of the dashboard
@@ -116,7 +118,5 @@ pub(crate) async fn page(context: RequestContext, request: Request) -> Result<Re
 )]
 pub(crate) async fn file(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
-    query::<()>(request.uri())?;
-    let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
-    answer(name, request.headers()).map_err(HttpError)
+    answer(&request).map_err(HttpError)
 }

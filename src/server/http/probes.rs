@@ -40,6 +40,11 @@ pub struct Probes {
     _stop: watch::Sender<bool>,
 }
 
+fn access(config: &Config, credentials: &Credentials) -> SharedAuthStore {
+    let is_public = config.policies().probe_metrics == ProbeMetrics::Public;
+    if is_public { SharedAuthStore::default() } else { credentials.access.clone() }
+}
+
 impl Probes {
     /// Starts the thread. Until the node runs or waits, it reports that the node is starting.
     ///
@@ -87,14 +92,12 @@ impl Probes {
 
     /// From now on, probes show a node that waits for its cluster.
     pub fn show_waiting(&self, waiting: Arc<Waiting>, config: &Config, credentials: &Credentials) {
-        self.show(waiting::router(waiting, config, credentials.access.clone()));
+        self.show(waiting::router(waiting, config, access(config, credentials)));
     }
 
     /// From now on, probes show a node that runs.
     pub fn show_node(&self, handle: Handle, config: Config, mut resources: Resources) {
-        if config.policies().probe_metrics == ProbeMetrics::Public {
-            resources.credentials.access = SharedAuthStore::default();
-        }
+        resources.credentials.access = access(&config, &resources.credentials);
         self.show(router(RequestContext::new(handle, config, resources)).router);
     }
 

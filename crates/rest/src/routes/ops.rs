@@ -19,6 +19,9 @@ use service::cluster::Readiness;
 use service::{ApiError, RequestContext, admission, cluster, quotas};
 use telemetry::metrics;
 
+pub(super) const METRICS_TYPE: (HeaderName, HeaderValue) =
+    (header::CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"));
+
 /// The routes for monitoring.
 pub(crate) fn probes() -> Vec<Declared> {
     vec![
@@ -145,11 +148,9 @@ pub(crate) async fn scrape(
         text += &metrics::etcd::render(&text, status.leader == Some(context.node().id()), pending);
     }
     text += &context.health.scrape();
-    let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.
     let node = (HeaderName::from_static("mmapd-node"), context.node().id().into());
-    Ok(([(header::CONTENT_TYPE, kind), node], text + &quotas::render_metrics(&context))
-        .into_response())
+    Ok(([METRICS_TYPE, node], text + &quotas::render_metrics(&context)).into_response())
 }
 
 /// List the entry points
@@ -228,6 +229,10 @@ fn described(
     document: &Bytes,
 ) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
+    Ok(answer_document(request, document)?)
+}
+
+pub(super) fn answer_document(request: &Request, document: &Bytes) -> Result<Response, ApiError> {
     query::<()>(request.uri())?;
     let kind = HeaderValue::from_static("application/json");
     Ok(([(header::CONTENT_TYPE, kind)], document.clone()).into_response())

@@ -1,18 +1,21 @@
-//! The routes of a node that has no cluster yet: liveness, the reason for waiting, and the
-//! bootstrap state for other initial members. All other requests are rejected.
+//! The routes of a node that has no cluster yet: liveness, the reason for waiting, the static pages,
+//! and the bootstrap state for other initial members. All other requests are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn};
-use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
 use http_body_util::BodyExt;
 
 use super::bootstrap;
 use super::bootstrap::WITHOUT_MAX;
+use super::ops::{METRICS_TYPE, answer_document};
+use crate::openapi::{ALL_ROUTES, APP_ROUTES, CLIENT_ROUTES};
+use crate::{docs, ui};
 use api::requests::LeftOut;
 use credentials::auth::{Permission, SharedAuthStore, Verb};
 use mmapd_http::request::layer::{REQUEST_ID, request_id};
@@ -35,7 +38,17 @@ struct WaitingState {
 pub fn router(waiting: Arc<Waiting>, config: &Config, access: SharedAuthStore) -> Router {
     let http = config.http.clone();
     let state = WaitingState { waiting, access, advertise: config.node.advertise.clone(), http };
-    Router::new()
+    let docs = page(|request| Ok(docs::answer(request.uri())));
+    docs::PATHS
+        .iter()
+        .fold(Router::new(), |router, path| router.route(path, docs.clone()))
+        .route("/ui", page(ui::answer))
+        .route("/ui/", page(|_| Ok(Redirect::to("/ui").into_response())))
+        .route("/ui/{file}", page(ui::answer))
+        .route("/v1/openapi-app.json", page(|request| answer_document(request, &APP_ROUTES)))
+        .route("/v1/openapi.json", page(|request| answer_document(request, &CLIENT_ROUTES)))
+        .route("/openapi.json", page(|request| answer_document(request, &ALL_ROUTES)))
+        .route("/metrics", get(scrape))
         .route("/livez", get(async || "ok\n"))
         .route("/v1/raft/founder", get(initial_member))
         .route("/v1/raft/recovery", get(recovery))
@@ -59,11 +72,19 @@ async fn problems(request: Request, next: Next) -> Response {
 }
 
 impl WaitingState {
-    fn allow(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
-        let access = self.access.current();
+    fn validate(&self, policy: &Policy, request: &Request) -> Result<(), ApiError> {
         let is_own = |host: &str| authenticate::is_host_of(&self.advertise, host);
+        authenticate::validate(request, policy, &self.access.current(), is_own)
+    }
+
+    fn allow(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
         let audience = if verb == Verb::Peer { Audience::Peers } else { Audience::Clients };
-        authenticate::validate(request, &Policy::of(audience).on_peer_port(), &access, is_own)?;
+        self.validate(&Policy::of(audience).on_peer_port(), request)?;
+        self.authorize(verb, request)
+    }
+
+    fn authorize(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
+        let access = self.access.current();
         let caller = authenticate::identify(&access, request).map_err(|()| {
             if verb == Verb::Peer || !access.is_empty() {
                 return ApiError::Unauthenticated;
@@ -82,6 +103,27 @@ impl WaitingState {
 
 async fn refuse(State(state): State<WaitingState>) -> HttpError {
     HttpError(state.refusal())
+}
+
+/// A file that is the same for every caller.
+fn page(answer: fn(&Request) -> Result<Response, ApiError>) -> MethodRouter<WaitingState> {
+    get(async move |State(state): State<WaitingState>, request: Request| {
+        state.validate(&Policy::of(Audience::Everyone), &request)?;
+        answer(&request).map_err(HttpError)
+    })
+}
+
+/// The scrape of a member that has lost its data must fail, because alerts count it as down.
+async fn scrape(
+    State(state): State<WaitingState>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    if !state.waiting.is_first_bootstrap() {
+        return Err(state.refusal().into());
+    }
+    state.validate(&Policy::of(Audience::Scrapers), &request)?;
+    state.authorize(Verb::Observe, &request)?;
+    Ok(([METRICS_TYPE], telemetry::metrics::render_waiting()).into_response())
 }
 
 async fn initial_member(

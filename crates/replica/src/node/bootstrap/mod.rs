@@ -82,6 +82,8 @@ struct WaitingState {
     why: String,
     /// Bootstrap is complete, so no more members can be excluded.
     decided: bool,
+    /// In the latest round, no initial member was found in a cluster.
+    awaits_initial_members: bool,
     /// The cluster whose nodes address this one as a member.
     claimed: Option<ClusterId>,
     /// Those nodes.
@@ -130,6 +132,13 @@ impl Waiting {
     #[must_use]
     pub fn why(&self) -> String {
         self.state().why.clone()
+    }
+
+    /// Whether the node waits for other initial members, and nothing suggests that a cluster exists.
+    #[must_use]
+    pub fn is_first_bootstrap(&self) -> bool {
+        let state = self.state();
+        state.awaits_initial_members && state.member.is_some() && state.claimed.is_none()
     }
 
     fn say(&self, why: String) {
@@ -380,7 +389,9 @@ async fn bootstrap(startup: Startup<'_>, mut member: InitialMember) -> Result<()
     loop {
         waiting.publish(&mut member, dir)?;
         let replies = poll(&client, &member).await;
-        let pause = match member.decide(&replies) {
+        let decision = member.decide(&replies);
+        waiting.state().awaits_initial_members = matches!(decision, Decision::Wait(_));
+        let pause = match decision {
             Decision::Bootstrapped => {
                 waiting.publish(&mut member, dir)?;
                 return Ok(());
