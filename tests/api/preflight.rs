@@ -52,7 +52,7 @@ fn the_check_warns_of_a_map_that_the_store_can_outgrow() {
         let settings = [sizes[0], sizes[1], ("MMAPD_STORAGE__MAP_MAX", map_max)];
         let checked = output(dir.path(), &["--check-config"], &settings);
         let said = String::from_utf8_lossy(&checked.stderr);
-        assert!(checked.status.success() && said.contains("at least 5GiB") == warns, "{said}");
+        assert!(checked.status.success() && said.contains("raise it to 5GiB") == warns, "{said}");
     }
 }
 
