@@ -42,3 +42,4 @@ mod snapshot_transfers;
 mod strangers;
 mod unasked;
 mod wiped;
+mod zero_sectors;

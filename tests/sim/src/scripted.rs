@@ -170,7 +170,7 @@ pub(crate) fn packet(lab: &Lab, (from, to): (u64, u64), message: Maintenance) ->
     wire::encode_maintenance(us, NodeId(to), message, 0).to_vec()
 }
 
-fn put(key: &str, value: &str, lifetime: Lifetime) -> Bytes {
+pub(crate) fn put(key: &str, value: &str, lifetime: Lifetime) -> Bytes {
     let command = Command::Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),

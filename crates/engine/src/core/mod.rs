@@ -176,6 +176,8 @@ pub struct Core<W> {
     member_at_tick: u64,
     /// The newest token that the protocol has issued. It covers everything that is staged.
     io: IoToken,
+    /// The newest write that is on the disk.
+    synced_io: IoToken,
     syncing: bool,
     checkpoints: CheckpointScheduler,
     defrag: Option<defrag::Defrag<W>>,
@@ -287,6 +289,7 @@ impl<W> Core<W> {
             wrote_at_us: 0,
             member_at_tick: 0,
             io: IoToken::default(),
+            synced_io: IoToken::default(),
             syncing: false,
             defrag: None,
             commit: applied,
@@ -380,7 +383,8 @@ impl<W> Core<W> {
             }
             Event::Synced(synced) => {
                 self.syncing = false;
-                let io = self.log.synced(synced);
+                let before = std::mem::replace(&mut self.synced_io, self.log.synced(synced));
+                let io = if self.log.stage_needed_proof() { before } else { self.synced_io };
                 self.step_raft(Input::Durable { io }, actions)
             }
             Event::Checkpointed(done) => {

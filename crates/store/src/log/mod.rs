@@ -137,6 +137,8 @@ pub struct Log {
     hard_staged: bool,
     pub(super) staged: StagedEntries,
     pub(super) mark_staged: bool,
+    /// The entries of the latest write leave a sector all zeros, as if it had not been written.
+    pub(super) has_zero_sector: bool,
     pub(super) reader: LogReader,
     /// The entries that activate new rules, including staged ones.
     pub(super) rules: BTreeMap<Index, Rules>,
@@ -245,6 +247,7 @@ impl Log {
             hard_staged: false,
             staged: StagedEntries::default(),
             mark_staged: false,
+            has_zero_sector: false,
             rules: found.rules,
             reader,
             damaged: Vec::new(),
@@ -431,6 +434,7 @@ impl Log {
         let count = u32::try_from(staged.entries.len()).expect("far fewer than bytes");
         let (offset, at) =
             self.append_batch(staged.first, staged.prev_chain, count, 0, &staged.frames)?;
+        self.has_zero_sector = segment::has_zero_sector(at, &staged.frames);
         let active = self.active.as_ref().expect("room was made");
         let (map, number) = (active.appender.map().clone(), active.number);
         let len = map.written() - offset;

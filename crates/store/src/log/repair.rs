@@ -120,6 +120,14 @@ impl Log {
         self.mark_staged
     }
 
+    /// Call it after each sync. `true`: recovery would take any damage of that batch for a torn
+    /// write, because it has a sector of zeros. Do not acknowledge it before the next write is
+    /// durable, which is a mark unless entries are staged.
+    pub fn stage_needed_proof(&mut self) -> bool {
+        self.mark_staged |= self.has_zero_sector;
+        std::mem::take(&mut self.has_zero_sector)
+    }
+
     /// Writes two empty batches. The second one is in the next sector, because the sector with the
     /// end of the last entry may be the one that gets damaged. If they do not fit, seals the
     /// segment, which proves the same.

@@ -17,8 +17,8 @@
 //! | 96..104 | flags | 1: the chain is unknown, 2: the log begins anew here |
 //!
 //! A batch is what one sync makes durable: a header of 80 bytes at a multiple of 64, and frames.
-//! The gap before it is filled with `0xFF`. So a sector that belongs to a written batch is never
-//! all zeros.
+//! The gap before it is filled with `0xFF`. So a sector that belongs to a written batch is all
+//! zeros only if its entries have zeros there: see [`super::Log::stage_needed_proof`].
 //!
 //! | bytes  | field | meaning |
 //! |--------|-------|---------|
@@ -114,6 +114,14 @@ pub(crate) fn word(bytes: &[u8], at: usize) -> Option<u64> {
 /// Reads four bytes; `None`: beyond the end.
 pub(crate) fn half(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..).and_then(|tail| tail.first_chunk()).map(|b| u32::from_le_bytes(*b))
+}
+
+/// Whether `bytes`, at this offset of a file, put only zeros into one of their sectors.
+pub(crate) fn has_zero_sector(offset: u64, bytes: &[u8]) -> bool {
+    let [first, sector] =
+        [SECTOR - offset % SECTOR, SECTOR].map(|it| usize::try_from(it).expect("small"));
+    let (head, rest) = bytes.split_at(first.min(bytes.len()));
+    rest.chunks(sector).chain([head]).any(|part| part.iter().all(|byte| *byte == 0))
 }
 
 /// The file with this sequence number.
