@@ -7,7 +7,7 @@ import { IssuedToken, issued } from "./accounts/IssuedToken";
 import { caller, may, signingIn, signOut, token } from "./api/session";
 import { ClusterView } from "./cluster/ClusterView";
 import { HealthBadge } from "./cluster/Health";
-import { follow, isCutOff, silentSince } from "./cluster/pulse";
+import { follow, isCutOff, silentSince, waitsFor } from "./cluster/pulse";
 import { clock } from "./format";
 import { KeysView } from "./keys/KeysView";
 import { LoadView } from "./load/LoadView";
@@ -29,6 +29,13 @@ const VIEWS = [
 ] as const;
 
 function Banner(): VNode | null {
+  if (silentSince.value && waitsFor.value) {
+    return (
+      <p class="banner" role="alert">
+        <strong>Not serving clients:</strong> {waitsFor.value}
+      </p>
+    );
+  }
   if (silentSince.value) {
     return (
       <p class="banner" role="alert">

@@ -1,7 +1,7 @@
 // What the page asks its node all the time, whatever view it shows.
 
 import { computed, signal } from "@preact/signals";
-import { type Api, send, statusOf } from "../api/http";
+import { type Api, Problem, send, statusOf } from "../api/http";
 import { repeat } from "../api/query";
 import { ask, caller, changes, clusterCa, may, token } from "../api/session";
 
@@ -31,6 +31,8 @@ const lineup = computed(() =>
 export const isHealthOutdated = computed(() => health.value?.lineup !== lineup.value);
 /** Since when the node does not answer. 0: it does. */
 export const silentSince = signal(0);
+/** What a silent node waits for, if it has said so. */
+export const waitsFor = signal("");
 /** The node's copy of the keys may be old. */
 export const isCutOff = signal(false);
 
@@ -40,6 +42,7 @@ async function get<T>(path: string, take: (answer: T, headers: Headers) => void)
     take(JSON.parse(text), headers);
     silentSince.value = 0;
   } catch (error) {
+    waitsFor.value = error instanceof Problem && error.body.code === "no-leader" ? error.message : "";
     const isAnswer = [401, 403].includes(statusOf(error));
     silentSince.value = isAnswer ? 0 : silentSince.peek() || Date.now();
   }

@@ -11,9 +11,9 @@ const typedValues = () => ({
 
 // Swagger UI offers application/octet-stream only as a download. This shows such a value if it is text.
 async function decodeText(response) {
-  if (response.text instanceof Blob && response.text.type === BYTES && response.text.size <= SHOWN_MAX) {
+  if (response.headers["content-type"] === BYTES && response.text.size <= SHOWN_MAX) {
     const text = await response.text.text();
-    if (!/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) response.text = text;
+    if (!/[\0-\x08\x0e-\x1f\ufffd]/.test(text)) Object.assign(response, { text, data: text });
   }
   return response;
 }
