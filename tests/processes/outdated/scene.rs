@@ -175,11 +175,16 @@ impl Scene {
         self.gate.hold(Held::Nothing);
     }
 
+    /// Returns when the leader's snapshot has a value of `filler`. No later write rewrites that value's
+    /// pages, so the follower's checkpoints cannot repair them.
     fn compact_log(&self) {
+        let fill = || {
+            ok(self.leader(), &self.admin, "PUT /v1/keys/filler", json!("filler".repeat(3400)));
+            ask(self.leader(), &self.admin, "GET /v1/status").json()
+        };
+        let written = fill()["last_log_index"].as_u64().unwrap();
         wait("the leader has compacted its log", || {
-            ok(self.leader(), &self.admin, "PUT /v1/keys/filler", json!("x".repeat(20_000)));
-            let status = ask(self.leader(), &self.admin, "GET /v1/status").json();
-            (status["first_log_index"].as_u64() > Some(2)).then_some(())
+            (fill()["first_log_index"].as_u64()? > written + 1).then_some(())
         });
     }
 
