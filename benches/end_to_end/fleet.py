@@ -225,7 +225,7 @@ def run(setup: Any, name: str, size: int, cgroup: Path | None) -> Iterator[tuple
     enter_new_network()
     with on_first_core():
         service = setup.start(kind, 3, **({"MMAPD_LIMITS__CONNECTIONS": str(3 * size)} if size > 4500 else {}))
-    running = Fleet(service, [setup.fleet, *options], size, cgroup)
+    running = Fleet(service, [setup.fleet, f"--lock-ttl={setup.lock_ttl}", *options], size, cgroup)
     try:
         for event in ("start", *setup.events):
             sample = running.measure(event)

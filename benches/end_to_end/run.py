@@ -29,7 +29,7 @@ import results
 from cold import TASKS, cold
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
-from fleet import EVENTS, FLEETS, fleet
+from fleet import EVENTS, FLEETS, TTL, fleet
 from headline import headline, large, plaintext, shared
 from idle import idle
 from imports import imports
@@ -68,7 +68,7 @@ class Setup:
         self.cases = arguments.cases.split(",")
         self.fleets, self.events = arguments.fleets.split(","), arguments.events.split(",")
         self.processes = [int(size) for size in (arguments.processes or ("300" if quick else "3000,4500")).split(",")]
-        self.cpu_percent = arguments.cpu_percent
+        self.cpu_percent, self.lock_ttl = arguments.cpu_percent, arguments.lock_ttl
         self.gigabytes = arguments.gigabytes or (0.2 if quick else 2)
         self.memory, self.tasks, self.with_etcd = arguments.memory, arguments.tasks.split(","), not arguments.no_etcd
         self.kills = 3 if quick else 10
@@ -156,6 +156,7 @@ def main():
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--processes", help="the sizes of fleet: 3000,4500")
     parser.add_argument("--cpu-percent", type=int, default=100, help="the part of a core that the nodes of fleet get")
+    parser.add_argument("--lock-ttl", type=int, default=TTL, help="seconds, for the processes of fleet that want a lock: %(default)s")
     parser.add_argument("--fleets", default=",".join(FLEETS), help="the services of fleet: %(default)s")
     parser.add_argument("--events", default=",".join(EVENTS), help="those of fleet: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::{CACHED_PREFIX, Options, Process, RETRY, TTL, VERSION_KEY};
+use super::{CACHED_PREFIX, Options, Process, RETRY, VERSION_KEY};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -135,30 +135,30 @@ impl Channel<'_> {
         let mut changes = lease.subscribe();
         loop {
             let Some((id, _)) = *changes.borrow() else {
-                let grant = LeaseGrantRequest { ttl: TTL.as_secs().cast_signed(), id: 0 };
+                let grant = LeaseGrantRequest { ttl: process.ttl.as_secs().cast_signed(), id: 0 };
                 let granted: LeaseGrantResponse =
                     self.call("etcdserverpb.Lease/LeaseGrant", &grant).await?;
-                lease.send_replace(Some((granted.id, Instant::now() + TTL)));
+                lease.send_replace(Some((granted.id, Instant::now() + process.ttl)));
                 continue;
             };
             tokio::select! {
                 biased;
                 _ = changes.wait_for(Option::is_none) => {}
-                failure = self.renew(id, lease) => return failure,
+                failure = self.renew(id, process.ttl, lease) => return failure,
                 failure = self.use_lease(process, id) => return failure,
             }
         }
     }
 
-    async fn renew(&self, id: i64, lease: &Lease) -> Result<Infallible> {
+    async fn renew(&self, id: i64, ttl: Duration, lease: &Lease) -> Result<Infallible> {
         let request = LeaseKeepAliveRequest { id };
         let begun = self.begin("etcdserverpb.Lease/LeaseKeepAlive", &request, false);
         let mut stream = timeout(TIMEOUT, begun).await??;
         loop {
-            let renewed: LeaseKeepAliveResponse = timeout(TTL / 3, stream.next()).await??;
-            let left = if renewed.ttl > 0 { TTL } else { Duration::ZERO };
+            let renewed: LeaseKeepAliveResponse = timeout(ttl / 3, stream.next()).await??;
+            let left = if renewed.ttl > 0 { ttl } else { Duration::ZERO };
             lease.send_replace(Some((id, Instant::now() + left)));
-            sleep(TTL / 3).await;
+            sleep(ttl / 3).await;
             stream.requests.send_data(Codec::Grpc.encode(&request), false)?;
         }
     }

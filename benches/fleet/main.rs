@@ -42,6 +42,9 @@ struct Options {
     /// Two processes compete for each
     #[arg(long)]
     locks: usize,
+    /// The TTL of the processes that compete for a lock, in seconds
+    #[arg(long)]
+    lock_ttl: u64,
 }
 
 #[derive(Default)]
@@ -49,6 +52,7 @@ struct Process {
     number: usize,
     key: String,
     lock: Option<String>,
+    ttl: Duration,
     /// The cached value of [`VERSION_KEY`].
     version: AtomicU64,
     registered: AtomicU64,
@@ -61,7 +65,8 @@ impl Process {
     fn new(number: usize, options: &Options) -> Self {
         let name = |folder, id| format!("/registry/pods/{folder}/{}-{id}", std::process::id());
         let lock = (number < 2 * options.locks).then(|| name("locks", number / 2));
-        Self { number, key: name("services", number), lock, ..Self::default() }
+        let ttl = if lock.is_some() { Duration::from_secs(options.lock_ttl) } else { TTL };
+        Self { number, key: name("services", number), lock, ttl, ..Self::default() }
     }
 
     fn cache_version(&self, value: &[u8]) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client::{Client, LockOptions};
 
-use super::{CACHED_PREFIX, Options, Process, TTL, VERSION_KEY, retry};
+use super::{CACHED_PREFIX, Options, Process, VERSION_KEY, retry};
 
 pub(super) async fn run(options: &Options, process: &Process) {
     let builder = Client::builder(options.nodes.iter().map(|node| format!("https://{node}")));
@@ -21,7 +21,7 @@ pub(super) async fn run(options: &Options, process: &Process) {
     };
     let stay_registered = async {
         loop {
-            let session = retry(|| client.session(TTL)).await;
+            let session = retry(|| client.session(process.ttl)).await;
             tokio::select! {
                 () = session.lost() => process.lose_lease(),
                 () = use_lease(&client, process, session.lease()) => {}
