@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use crate::hung_connection::behind_proxies;
 use crate::support::process::{Client, Cluster, Node, Reply, metric, wait};
 use crate::support::proxy::{Held, Proxy};
-use crate::support::timing::no_pauses;
+use crate::support::timing::{DEADLINE, no_pauses};
 
 /// A window of forwarded commands cannot grow with this limit.
 const FIXED_WINDOW: &str = "limits.connections = 320";
@@ -146,4 +146,33 @@ fn a_cache_probes_without_messages() {
     let _cache = runtime.block_on(client.cache("config/")).unwrap();
     let probes = r#"mmapd_http_requests_total{route="/v1/txn",method="POST",status="200"}"#;
     wait("two probes", || metric(address, probes).filter(|count| *count >= 2.0));
+}
+
+#[test]
+fn a_client_moves_only_twice_in_a_rolling_restart() {
+    let mut cluster = Cluster::start(3, "");
+    let runtime = Runtime::new().unwrap();
+    let builder =
+        client::Client::builder(cluster.nodes.iter().map(|it| format!("http://{}", it.addr)));
+    // Without probes, only the watch notices a shutdown.
+    let client = builder.timeout(DEADLINE).idle_timeout(Duration::from_hours(1)).build().unwrap();
+    let _cache = runtime.block_on(client.cache("config/")).unwrap();
+    let watched_node = |cluster: &Cluster| {
+        let is_watched = |node: &&Node| metric(node.addr, "mmapd_watch_streams") == Some(1.0);
+        wait("a watch", || cluster.nodes.iter().find(is_watched).map(|node| node.id))
+    };
+    assert_eq!(watched_node(&cluster), 1);
+    let moves = [0, 1, 2].map(|at| {
+        // A follower's shutdown causes no election, which could make the client move on.
+        post(
+            &cluster.nodes[at],
+            "/v1/cluster/leader",
+            &format!(r#"{{"to":{}}}"#, (at + 1) % 3 + 1),
+        );
+        cluster.settle();
+        cluster.nodes[at].stop();
+        cluster.nodes[at].start();
+        watched_node(&cluster)
+    });
+    assert_eq!(moves, [2, 1, 1]);
 }

@@ -62,6 +62,7 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.requests: list[bytes] = []
         self.accepted = 0
         self.open: set[socket.socket] = set()
+        self.watches: list[socket.socket] = []
         threading.Thread(target=self.serve_forever, args=(0.01,)).start()
 
     def restart(self, node: Node | None = None) -> None:
@@ -69,6 +70,12 @@ class Proxy(socketserver.ThreadingTCPServer):
         for connection in self.open.copy():
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
+
+    def drain(self) -> None:
+        """Ends the watches as a node does that shuts down."""
+        event = b"event: draining\ndata: {}\n\n"
+        while self.watches:
+            self.watches.pop().sendall(b"%x\r\n%b\r\n0\r\n\r\n" % (len(event), event))
 
     def server_close(self) -> None:
         self.shutdown()
@@ -90,6 +97,8 @@ class Proxy(socketserver.ThreadingTCPServer):
             while data := (source := select.select([client, node], [], [])[0][0]).recv(1 << 16):
                 if source is client and b" HTTP/1.1\r\n" in data:
                     self.requests.append(data.split()[1])
+                    if data.startswith(b"GET /v1/watch"):
+                        self.watches.append(client)
                 if source is node and data.startswith(b"HTTP/1.1 "):
                     if self.drops:
                         self.drops -= 1

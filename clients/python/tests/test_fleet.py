@@ -299,3 +299,14 @@ def test_a_burst_skips_one_node_and_a_lone_endpoint_stays(proxies: list[Proxy]) 
             await asyncio.to_thread(until, lambda: not first.open)
 
     asyncio.run(burst())
+
+
+def test_a_rolling_restart_leads_back_to_the_restarted_node(proxies: list[Proxy]) -> None:
+    with mmapd.Client([proxy.url for proxy in proxies]) as db:
+        cache = db.cache("")
+        for current, expected in [(0, 1), (1, 0), (0, 1)]:
+            assert cache.wait_for(db.put("a", current), 30)
+            proxies[current].drain()
+            until(lambda: any(proxy.watches for proxy in proxies))
+            assert proxies[expected].watches
+        assert not proxies[2].accepted

@@ -133,6 +133,7 @@ export class ChangeStream {
         if (probeFailure) throw probeFailure;
         if (!value) return;
         for (const { event, data } of parser.feed(value)) {
+          if (event === "draining") transport.leaveDraining(node);
           // Other messages end the stream. The next request then fails with the details, or succeeds.
           if (event !== "change" && event !== "progress") continue;
           if (transport.clusters.isSuperseded(cluster)) return;

@@ -80,6 +80,8 @@ export class Transport {
   readonly streams = new Map<Scope, string>();
   /** The current node is this number modulo the number of URLs. */
   node = 0;
+  /** The node that the client moved to when a node last shut down. */
+  #afterShutdown?: number;
   readonly #closed = new AbortController();
   readonly #token: NonNullable<ClientOptions["token"]>;
   readonly #platform: Platform;
@@ -143,6 +145,16 @@ export class Transport {
     this.log.debug(`an attempt at ${this.url(node)} failed: ${failure.message}`);
     this.#leave(node, failure.isHung);
     return error;
+  }
+
+  /**
+   * Leaves a node that is shutting down. If the previous endpoint's shutdown brought the client here, it goes back:
+   * in a rolling restart, that node has restarted already, and the next one has not.
+   */
+  leaveDraining(node: number): void {
+    if (this.node !== node) return;
+    if (node === this.#afterShutdown) this.node += this.urls.length - 1;
+    else this.#afterShutdown = ++this.node;
   }
 
   #timedOut(node: number, started: number): void {

@@ -229,3 +229,22 @@ withNode("a new client skips crowded nodes once", async (_, url) => {
   for (let n = 0; n < 3; n++) await lone.get("a");
   assert.equal(first.connections, 1);
 });
+
+withNode("a rolling restart leads back to the restarted node", async (_, url) => {
+  using first = await startProxy(url);
+  using second = await startProxy(url);
+  using third = await startProxy(url);
+  await using db = client([first.url, second.url, third.url]);
+  const cache = await db.cache("");
+  for (const [current, expected] of [
+    [first, second],
+    [second, first],
+    [first, second],
+  ]) {
+    await cache.waitFor(await db.put("a", 1));
+    current.drain();
+    await until(() => [first, second, third].some((proxy) => proxy.watches.length));
+    assert.equal(expected.watches.length, 1);
+  }
+  assert.equal(third.connections, 0);
+});

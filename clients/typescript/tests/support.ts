@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { createServer, request } from "node:http";
+import { createServer, request, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { pipeline } from "node:stream";
 import { test } from "node:test";
@@ -61,6 +61,7 @@ export async function startProxy(first: string) {
         return void outgoing.destroy();
       }
       if (proxy.crowded) response.headers["mmapd-crowded"] = "true";
+      if (url.startsWith("/v1/watch")) proxy.watches.push(outgoing);
       pipeline(response, outgoing.writeHead(response.statusCode ?? 502, response.headers), () => {});
     });
     incoming.pipe(forwarded).on("error", () => outgoing.destroy());
@@ -80,6 +81,7 @@ export async function startProxy(first: string) {
     drops: 0,
     crowded: false,
     requests: [] as string[],
+    watches: [] as ServerResponse[],
     /** These requests get no response. */
     ignored: undefined as RegExp | undefined,
     /** Each request waits for the result. */
@@ -89,6 +91,10 @@ export async function startProxy(first: string) {
       target = next;
       proxy.requests = [];
       server.closeAllConnections();
+    },
+    /** Ends the watches as a node does that shuts down. */
+    drain() {
+      for (const watch of proxy.watches.splice(0)) watch.end("event: draining\ndata: {}\n\n");
     },
     [Symbol.dispose]: () => server.close().closeAllConnections(),
   };

@@ -14,6 +14,8 @@ const DOUBLINGS_MAX: u32 = 3;
 pub(super) struct Endpoints {
     all: Vec<Endpoint>,
     current: AtomicUsize,
+    /// The node that the client moved to when a node last shut down.
+    after_shutdown: AtomicUsize,
     /// A node has had room for this client. Stale reads could go back if it moved again.
     is_settled: AtomicBool,
 }
@@ -32,7 +34,8 @@ impl Endpoints {
     pub(super) fn new(urls: &[String], avoids_crowded: bool) -> Self {
         let all = urls.iter().map(|url| Endpoint { url: url.clone(), ..Endpoint::default() });
         let is_settled = AtomicBool::new(!avoids_crowded || urls.len() == 1);
-        Self { all: all.collect(), current: AtomicUsize::new(0), is_settled }
+        let (current, after_shutdown) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
+        Self { all: all.collect(), current, after_shutdown, is_settled }
     }
 
     fn get(&self, node: usize) -> &Endpoint {
@@ -54,8 +57,21 @@ impl Endpoints {
     /// Makes the next node the current one, after this node has failed.
     /// Returns `false` if another task has switched already.
     pub(super) fn switch_from(&self, node: usize) -> bool {
-        let next = node.wrapping_add(1);
+        self.switch(node, node.wrapping_add(1))
+    }
+
+    fn switch(&self, node: usize, next: usize) -> bool {
         self.current.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+
+    /// Leaves a node that is shutting down. If the previous endpoint's shutdown brought the client here,
+    /// it goes back: in a rolling restart, that node has restarted already, and the next one has not.
+    pub(super) fn record_shutdown(&self, node: usize) {
+        if self.after_shutdown.load(Ordering::Relaxed) == node {
+            self.switch(node, node.wrapping_add(self.count() - 1));
+        } else if self.switch_from(node) {
+            self.after_shutdown.store(node.wrapping_add(1), Ordering::Relaxed);
+        }
     }
 
     /// Moves a new client past a crowded node, at most once around the list. Returns whether it did.
@@ -127,6 +143,27 @@ mod tests {
         assert_eq!(moves(&three(true), &[true; 5]), "bcaaa");
         assert_eq!(moves(&three(true), &[true, false, true]), "bbb");
         assert_eq!(moves(&three(false), &[true]), "a");
+    }
+
+    #[test]
+    fn only_two_shutdowns_in_a_row_lead_back() {
+        let moves = |events: &str| -> String {
+            let endpoints = three(false);
+            let leave = |event| {
+                let node = endpoints.current();
+                if event == 's' {
+                    (0..2).for_each(|_| endpoints.record_shutdown(node));
+                }
+                endpoints.switch_from(node);
+                endpoints.url(endpoints.current())
+            };
+            events.chars().map(leave).collect()
+        };
+        // `s` is a shutdown, and `f` another failure.
+        assert_eq!(moves("ssss"), "baba");
+        assert_eq!(moves("ssff"), "babc");
+        assert_eq!(moves("fss"), "bcb");
+        assert_eq!(moves("sfs"), "bca");
     }
 
     #[test]

@@ -276,6 +276,9 @@ impl Watch {
                 self.stream = None;
                 return Ok(None);
             }
+            if message.event == "draining" {
+                self.client.endpoints().record_shutdown(stream.node);
+            }
             self.failures = 0;
             return self.take(&message);
         }

@@ -84,6 +84,8 @@ class Transport:
         self.idle_timeout = idle_timeout
         # The current node is this number modulo the number of URLs.
         self.node = 0
+        # The node that the client moved to when a node last shut down.
+        self._after_shutdown = -1
         self.clusters = Clusters()
         self.timeouts = Timeouts()
         # The cluster of each open lease.
@@ -102,6 +104,19 @@ class Transport:
         """Moves on from a node that has failed, unless another request already did."""
         if self.node == node:
             self.node = node + 1
+
+    def leave_draining(self, node: int) -> None:
+        """Leaves a node that is shutting down.
+
+        If the previous endpoint's shutdown brought the client here, it goes back: in a rolling restart, that node has
+        restarted already, and the next one has not.
+        """
+        if self.node != node:
+            return
+        if node == self._after_shutdown:
+            self.node = node + len(self.urls) - 1
+        else:
+            self.node = self._after_shutdown = node + 1
 
     def url(self, node: int) -> str:
         return self.urls[node % len(self.urls)]

@@ -174,6 +174,8 @@ class Feed:
                 raise Unavailable(f"{url} ended the stream")
             return None
         kind, data = stream.messages.popleft()
+        if kind == b"draining":
+            self._transport.leave_draining(self._node)
         # Other messages end the stream. The next request then fails with the details, or succeeds.
         if kind not in (b"change", b"progress"):
             return None
