@@ -42,8 +42,10 @@ A rehearsal, in tests/docs/rehearsals/, runs after the page with its name. It ca
 runs the commands that the page names in its text. For check 3, its headings list the page's sections,
 separated by commas. A word in capitals stands for any value, and the rehearsal may append options.
 
-Free ports stand in for 3001 to 3009, and the real cluster ID for CLUSTER_ID. --write replaces
-outputs that differ: review the diff, and restore any `...`.
+Examples for real machines run on this one: db2.example.com becomes 127.0.0.1:3002, `--systemd` becomes
+`--dir node2`, and a directory stands in for the bucket (see STAND_INS). Free ports stand in for 3001 to
+3009, and the real cluster ID for CLUSTER_ID. --write replaces outputs that differ: review the diff, and
+restore any `...` and host names.
 """
 
 import json
@@ -77,6 +79,13 @@ COMMAND = re.compile(r"(mmapd|mmapctl|etcdctl|curl|openssl|kubectl|systemctl|run
 # The first two name a kind of cluster. There is no systemd here.
 NOT_REHEARSED = {"mmapd init", "mmapd join", "systemctl status mmapd"}
 CLUSTER_ID = "5f0c2a9e7b1d4c38a6e2f91b0d73c845"
+# Patterns in examples for real machines, and what runs in their place.
+STAND_INS = [
+    (r"--systemd --advertise db(\d)\.example\.com", r"--advertise 127.0.0.1:300\1 --dir node\1"),
+    (r"--systemd --advertise HOST", "--advertise HOST"),
+    (r"db(\d)\.example\.com:3001", r"127.0.0.1:300\1"),
+    (r"s3://example-backups/mmapd --region \S+", '"$PWD/archive"'),
+]
 MARK = re.compile(r"<!-- docs_check: ([a-z]+)((?: [\w./-]+)*) -->$")
 LINK = re.compile(r"!?\[[^\]]*\]\(<?([^)\s>]+)>?(?:\s+\"[^\"]*\")?\)")
 DEFINITION = re.compile(r"^ {0,3}\[[^\]]+\]:\s*<?(\S+?)>?(?:\s|$)")
@@ -577,10 +586,17 @@ def blocks(lines):
             at += 1
 
 
+def on_loopback(text: str) -> str:
+    """Adapts a command for real machines, or its output, to this machine."""
+    for pattern, replacement in STAND_INS:
+        text = re.sub(pattern, replacement, text)
+    return text
+
+
 def examples(lines, begin, end):
     found = []
     for number in range(begin, end):
-        line = lines[number]
+        line = on_loopback(lines[number])
         if line.startswith("$ "):
             found.append(Example(number + 1, line[2:]))
         elif not found:

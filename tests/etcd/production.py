@@ -22,6 +22,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.docs.docs_check import on_loopback
 from tests.etcd import install, with_kubernetes, with_patroni
 from tests.support.commands import ROOT, isolated, raise_loopback, run
 from tests.support.nodes import Mmapd, environment, get, wait_for
@@ -38,8 +39,8 @@ def blocks(page: str, heading: str, language: str) -> list[str]:
 
 
 def guide(page: str, heading: str) -> list[str]:
-    """The example commands in one section of the manual."""
-    return re.findall(r"(?m)^\$ (.*)", "".join(blocks(page, heading, "console")))
+    """The example commands in one section of the manual, adapted to this machine."""
+    return re.findall(r"(?m)^\$ (.*)", on_loopback("".join(blocks(page, heading, "console"))))
 
 
 def opener(context: ssl.SSLContext) -> urllib.request.OpenerDirector:
