@@ -173,6 +173,15 @@ test("a token command runs at the first request, after a rejection and before a 
     assert.equal((await failing.config("app/", { fallback: "saved.json" })).source, "file");
   }
 
+  const saved = { XDG_CONFIG_HOME: `${directory}/home` };
+  const login = ["login", "work", `--endpoint=${url}`, `--cacert=${cacert}`, `--token-command=echo ${valid}`];
+  execFileSync("mmapctl", login, { env: { ...process.env, ...saved } });
+  const home = process.env.XDG_CONFIG_HOME;
+  Object.assign(process.env, saved);
+  await using afterLogin = client(url, { context: "work" });
+  process.env.XDG_CONFIG_HOME = home;
+  assert.equal((await afterLogin.get("app/port"))?.text(), "1");
+
   await using open = await startNode();
   const claims = Buffer.from(JSON.stringify({ exp: Date.now() / 1000 + 2 })).toString("base64url");
   const renewing = withCommand(printing(`header.${claims}.signature`, "", "last"), open.url);
