@@ -19,10 +19,10 @@ pub fn write_marker(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), St
     let unfinished = &*beside(path, "new");
     let dir = parent(path);
     disk.make_dir(&dir)?;
-    if disk.open(unfinished, FileKind::Db, MAX)?.is_some() {
+    if disk.open(unfinished, FileKind::Auxiliary, MAX)?.is_some() {
         disk.remove(unfinished)?;
     }
-    let region = disk.create(unfinished, FileKind::Db, MAX)?;
+    let region = disk.create(unfinished, FileKind::Auxiliary, MAX)?;
     let mut whole = Vec::with_capacity(HEADER + bytes.len());
     whole.extend_from_slice(MAGIC);
     whole.extend(u32::try_from(bytes.len()).expect("a note is small").to_le_bytes());
@@ -39,7 +39,7 @@ pub fn write_marker(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), St
 /// # Errors
 /// `Io`, or `Corrupt`.
 pub fn read_marker(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    let Some(region) = disk.open(path, FileKind::Db, MAX)? else { return Ok(None) };
+    let Some(region) = disk.open(path, FileKind::Auxiliary, MAX)? else { return Ok(None) };
     let corrupt = |why: &str| StoreError::Corrupt {
         file: path.display().to_string(),
         what: "note",

@@ -49,6 +49,8 @@ pub enum FileKind {
     Log,
     /// The database, or one that is being received.
     Db,
+    /// A marker file, or the reserve of disk space. It is mapped only while it is read or written.
+    Auxiliary,
 }
 
 /// A file system.
@@ -138,9 +140,9 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// # Errors
     /// `Io`; [`is_no_space`] tells whether the disk is too full for it.
     fn occupy(&self, path: &Path, len: u64) -> Result<(), StoreError> {
-        let region = match self.open(path, FileKind::Db, len)? {
+        let region = match self.open(path, FileKind::Auxiliary, len)? {
             Some(region) => region,
-            None => self.create(path, FileKind::Db, len)?,
+            None => self.create(path, FileKind::Auxiliary, len)?,
         };
         grow_with_zeros(&*region, len)
     }

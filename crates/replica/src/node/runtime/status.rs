@@ -469,7 +469,7 @@ impl FileObserver {
     fn file(&self, kind: FileKind) -> &metrics::FileMetrics {
         match kind {
             FileKind::Log => &self.0.log_file,
-            FileKind::Db => &self.0.db_file,
+            FileKind::Db | FileKind::Auxiliary => &self.0.db_file,
         }
     }
 }
@@ -484,11 +484,15 @@ impl Observer for FileObserver {
     }
 
     fn mapped(&self, kind: FileKind, bytes: u64) {
-        self.file(kind).mapped(bytes);
+        if kind != FileKind::Auxiliary {
+            self.file(kind).mapped(bytes);
+        }
     }
 
     fn unmapped(&self, kind: FileKind, bytes: u64) {
-        self.file(kind).unmapped(bytes);
+        if kind != FileKind::Auxiliary {
+            self.file(kind).unmapped(bytes);
+        }
     }
 }
 
