@@ -258,13 +258,13 @@ impl Put {
             content_type: self.content_type.as_deref(),
             is_piped: self.file.is_none() && self.value.as_ref().is_none_or(|it| it == "-"),
             replaced_at: done.revision.checked_sub(1).filter(|_| !done.created),
-            command: self.command_without_value(),
+            command: self.command_with_options(),
         };
         written.warn(&client).await;
         Ok(())
     }
 
-    fn command_without_value(&self) -> String {
+    fn command_with_options(&self) -> String {
         let mut words = vec![program().to_owned(), "put".to_owned()];
         words.extend(advice::connection_options());
         words.extend(self.ttl.map(|ttl| format!("--ttl {}", show_duration(ttl))));
@@ -272,7 +272,6 @@ impl Put {
         words.extend(
             self.content_type.iter().map(|it| format!("--content-type {}", shell_word(it))),
         );
-        words.push(shell_word(&self.key));
         show::text(words.join(" ").as_bytes())
     }
 }

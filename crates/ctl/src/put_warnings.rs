@@ -1,11 +1,15 @@
 //! Warns after a `put` whose value applications will probably read differently than its author meant.
 //! No message contains the value.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
 use tokio::time::timeout;
 
 use super::{ATTEMPT, show};
 use api::document::Value;
 use client::{CallerRight, Client};
+use files::shell_word;
 
 /// A longer value is not taken for a setting, and is neither parsed nor downloaded.
 const SETTING_MAX: u64 = 64 << 10;
@@ -52,13 +56,13 @@ pub(super) struct Written<'a> {
     pub(super) is_piped: bool,
     /// The last revision of the replaced value, if there was one.
     pub(super) replaced_at: Option<u64>,
-    /// The command line that repeats the write, without the value.
+    /// The command line that repeats the write, up to its key.
     pub(super) command: String,
 }
 
 impl Written<'_> {
     pub(super) async fn warn(&self, client: &Client) {
-        let Self { key, value, command, .. } = self;
+        let Self { key, value, .. } = self;
         if value.len() as u64 > SETTING_MAX || str::from_utf8(value).is_err() {
             return;
         }
@@ -66,31 +70,44 @@ impl Written<'_> {
             Ok(new) => new,
             Err(why) => return show::warn_about([key], why),
         };
-        let is_one_line = value.strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n'));
-        if self.is_piped && is_one_line && !matches!(new, Type::List | Type::Map) {
-            let remedy = format!("to store it without one, run: printf %s VALUE | {command}");
-            show::warn_about([key], &format!("the value ends with a newline; {remedy}"));
-        }
         // A content type states the intent, and null is a placeholder for any type.
-        if self.content_type.is_none()
-            && let Ok(Some(old)) = timeout(ATTEMPT, self.replaced_type(client, new)).await
-            && old != new
-            && old != Type::Null
-        {
-            let remedy = match old {
-                Type::String => "VALUE --content-type text/plain",
-                Type::Boolean => "VALUE --content-type application/json  # true or false",
-                Type::Null | Type::Number | Type::List | Type::Map => {
-                    "JSON --content-type application/json"
-                }
-            };
-            let (old, new) = (old.name(), new.name());
-            let why = format!("the value was {old}, and now reads as {new}");
-            show::warn_about(
-                [key],
-                &format!("{why}; if it should stay {old}, run: {command} {remedy}"),
-            );
-        }
+        let old = match self.content_type {
+            Some(_) => None,
+            None => timeout(ATTEMPT, self.replaced_type(client, new)).await.ok().flatten(),
+        };
+        let old = old.filter(|old| *old != new && *old != Type::Null);
+        let is_one_line = value.strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n'));
+        let has_newline = self.is_piped && is_one_line && !matches!(new, Type::List | Type::Map);
+        let command = self.command_for(old);
+        let command = match old {
+            _ if has_newline => format!("printf %s VALUE | {command}"),
+            None => return,
+            Some(Type::String) => format!("{command} VALUE"),
+            Some(Type::Boolean) => format!("{command} VALUE  # true or false"),
+            Some(Type::Null | Type::Number | Type::List | Type::Map) => format!("{command} JSON"),
+        };
+        let why = match old.map(Type::name) {
+            None => "the value ends with a newline; to store it without one".to_owned(),
+            Some(old) => format!(
+                "the value was {old}, and now reads as {}{}; if it should stay {old}",
+                new.name(),
+                if has_newline { " and ends with a newline" } else { "" }
+            ),
+        };
+        show::warn_about([key], &format!("{why}, run: {command}"));
+    }
+
+    /// The command line that repeats the write with this type, without the value.
+    fn command_for(&self, wanted: Option<Type>) -> String {
+        let option = wanted.map_or("", |wanted| match wanted {
+            Type::String => " --content-type text/plain",
+            Type::Null | Type::Boolean | Type::Number | Type::List | Type::Map => {
+                " --content-type application/json"
+            }
+        });
+        let separator = if self.key.starts_with(b"-") { " --" } else { "" };
+        let key = show::text(shell_word(OsStr::from_bytes(self.key)).as_bytes());
+        format!("{}{option}{separator} {key}", self.command)
     }
 
     async fn replaced_type(&self, client: &Client, new: Type) -> Option<Type> {

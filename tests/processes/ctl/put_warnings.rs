@@ -43,6 +43,20 @@ fn a_changed_type_gets_a_command_that_restores_it() {
 }
 
 #[test]
+fn one_command_corrects_both_a_newline_and_a_type() {
+    no_pauses();
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let args = [&*format!("--endpoint={}", ctl.endpoints[0]), "--", "-app/password"];
+    put(&ctl, &args, "initial");
+    let warning = put(&ctl, &args, "918273645\n");
+    assert_eq!(warning.lines().count(), 1, "{warning}");
+    let command = warning.split_once("run: ").expect("a command").1.replace("VALUE", "918273645");
+    assert_eq!(text(&shell(&cluster.nodes[0].dir, &command).output().unwrap().stderr), "");
+    has(&ctl.says(&["export", "--", "-app"]), r#""password": "918273645""#);
+}
+
+#[test]
 fn an_ordinary_edit_is_silent_and_a_piped_line_is_not() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
