@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use support::process::{Client, Cluster, Node, free_port, stays, wait};
-use support::programs::{MMAPCTL, isolated, mmapd};
+use support::process::{Client, Cluster, Node, free_port, metric, stays, wait};
+use support::programs::{MMAPCTL, isolated, mmapd, shell};
 
 /// What `/readyz` says while a node does not serve.
 fn waits_for(node: &Node, words: &str) {
@@ -440,4 +440,41 @@ fn a_node_that_waits_for_its_peers_serves_its_pages_and_one_metric() {
         assert_eq!(scrape.status, scrape_status, "{}", scrape.text());
         assert_eq!(scrape.text().ends_with("\nmmapd_raft_has_leader 0\n"), scrape_status == 200);
     }
+}
+
+#[test]
+fn the_files_of_a_bootstrap_are_not_counted_as_maps_of_the_database() {
+    let [single, cluster] = [1, 3].map(|size| Cluster::start(size, ""));
+    let [single, member] = [&single.nodes[0], &cluster.nodes[0]];
+    let maps = |node: &Node| metric(node.addr, r#"mmapd_mmap_remaps_total{file="db"}"#).unwrap();
+    assert_eq!(maps(member), maps(single));
+    let compacted = member.client().ask("POST", "/v1/admin/compact", &[], b"").unwrap();
+    assert!(compacted.status == 200 && maps(member) > maps(single), "{}", compacted.text());
+}
+
+#[test]
+fn the_context_of_a_single_node_learns_the_members_that_join_it() {
+    let mut cluster = Cluster::start(1, "");
+    let (dir, first) = (cluster.nodes[0].dir.clone(), cluster.nodes[0].addr);
+    let run = |script: &str| {
+        let output = shell(&dir, script).env("XDG_CONFIG_HOME", dir.join("home")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run(&format!("mmapctl login --endpoint {first}"));
+    for id in [2, 3] {
+        let port = free_port();
+        let args =
+            [format!("--id={id}"), format!("--port={port}"), format!("--join=http://{first}")];
+        let args = args.each_ref().map(String::as_str);
+        cluster.nodes.push(Node::new(id, port, &dir.with_file_name(format!("node{id}")), &args));
+    }
+    cluster.start_all();
+    wait("an ordinary command learns them", || {
+        let contexts = run("mmapctl put a 1; mmapctl context list");
+        cluster.nodes.iter().all(|node| contexts.contains(&node.addr.to_string())).then_some(())
+    });
+    cluster.settle();
+    cluster.nodes[0].kill();
+    assert_eq!(run("mmapctl lock run jobs/report -- echo ran"), "ran\n");
 }

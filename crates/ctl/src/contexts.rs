@@ -51,6 +51,9 @@ struct Context {
     /// The cluster has its own CA, so any caller can list the members.
     #[serde(default)]
     has_roster: bool,
+    /// The saved credentials could list the members at the login.
+    #[serde(default)]
+    can_list_members: bool,
 }
 
 impl Context {
@@ -101,6 +104,7 @@ impl Context {
         });
         let why = match listed.await {
             Ok(Ok(members)) => {
+                self.can_list_members = true;
                 self.follow(&members);
                 if members.len() < 2 {
                     return;
@@ -216,14 +220,14 @@ pub(super) fn refresh(common: &Common, ca: &ClusterCa) -> Result<(), Failure> {
     })
 }
 
-/// Whether an ordinary command should also ask for the members. Only the members of a cluster with
-/// its own CA can be listed without `observe`.
+/// Whether an ordinary command should also ask for the members. A denied request would appear in the
+/// audit log, so the caller must be known to have the permission.
 pub(super) fn is_due(common: &Common) -> bool {
     let due = || {
         let context = Saved::load().ok()?.contexts.remove(common.context.as_ref()?)?;
         // A cluster with fewer members is usually still being set up.
         Some(
-            (context.discovered || context.has_roster && context.follows_members)
+            (context.discovered || context.can_list_members && context.follows_members)
                 && (context.endpoints.len() < 3 || is_file_old()),
         )
     };
@@ -314,6 +318,7 @@ impl Login {
             follows_members: false,
             learned: Vec::new(),
             has_roster: false,
+            can_list_members: false,
         };
         let client = match self.ca_pin {
             Some(pin) => {
@@ -327,6 +332,9 @@ impl Login {
         let caller = client.whoami().await.map_err(|error| whoami::explain(common, error))?.name;
         if context.discovered {
             let ca = client.ca().await.map_err(Failure::of_read)?;
+            if self.ca_pin.is_some() {
+                warn_if_replaced(&common.endpoints, &ca.endpoints);
+            }
             (context.ca, context.endpoints) = (ca.certificates, ca.endpoints);
         } else {
             context.learned.clone_from(&common.learned);
@@ -346,6 +354,18 @@ impl Login {
             let caller = show::text(caller.as_deref().unwrap_or("anonymous").as_bytes());
             format!("logged in as {caller}; the current context is {name:?}")
         })
+    }
+}
+
+/// A login with a pin saves only the members, which a client behind a load balancer may not reach.
+fn warn_if_replaced(given: &[String], members: &[String]) {
+    if !given.iter().any(|url| members.contains(&url.replacen("http://", "https://", 1))) {
+        show::aside(&format!(
+            "warning: saved the members' URLs instead of {}: {}. To use a load balancer, save the \
+             output of `mmapctl ca cert`, and log in with --cacert instead of --ca-pin",
+            show::text(url_without_user(&given[0]).as_bytes()),
+            show::text(members.join(",").as_bytes())
+        ));
     }
 }
 

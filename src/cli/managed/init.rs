@@ -60,7 +60,7 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         if args.admin_token_file.as_ref().is_some_and(|path| !path.exists()) {
             ctl::show::aside("warning: the cluster exists, so --admin-token-file is not written");
         }
-        return setup.resume(existing);
+        return setup.resume(existing).inspect(|_| explain_directory(&setup, 0));
     }
     let mut config = setup.preflight()?;
     args.extra_hosts.check(&config)?;

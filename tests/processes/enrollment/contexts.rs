@@ -59,6 +59,12 @@ fn a_login_with_a_ca_file_learns_the_members_unless_it_names_a_load_balancer() {
     };
     let alias = format!("https://localhost:{}", site.places[0].1.port());
     assert_eq!(login("balanced", &alias), (json!([alias]), true));
+    let pin = site.json("mmapctl ca status")["pin"].take();
+    for (url, is_replaced) in [(&*alias, true), ("$M1", false)] {
+        let options = format!("--ca-pin {pin} --token $(cat token)");
+        let printed = site.ok(&format!("mmapctl login pinned --endpoint {url} {options} 2>&1"));
+        assert_eq!(printed.contains("warning: saved the members' URLs"), is_replaced, "{printed}");
+    }
     let urls = [1, 0, 2].map(|machine| format!("https://{}", site.places[machine].1));
     assert_eq!(login("cron", &urls[0]), (json!(urls), false));
 
