@@ -66,7 +66,7 @@ impl Endpoints {
 
     /// Leaves a node that is shutting down. If the previous endpoint's shutdown brought the client here,
     /// it goes back: in a rolling restart, that node has restarted already, and the next one has not.
-    pub(super) fn record_shutdown(&self, node: usize) {
+    pub(super) fn leave_draining(&self, node: usize) {
         if self.after_shutdown.load(Ordering::Relaxed) == node {
             self.switch(node, node.wrapping_add(self.count() - 1));
         } else if self.switch_from(node) {
@@ -152,7 +152,7 @@ mod tests {
             let leave = |event| {
                 let node = endpoints.current();
                 if event == 's' {
-                    (0..2).for_each(|_| endpoints.record_shutdown(node));
+                    (0..2).for_each(|_| endpoints.leave_draining(node));
                 }
                 endpoints.switch_from(node);
                 endpoints.url(endpoints.current())

@@ -277,7 +277,7 @@ impl Watch {
                 return Ok(None);
             }
             if message.event == "draining" {
-                self.client.endpoints().record_shutdown(stream.node);
+                self.client.endpoints().leave_draining(stream.node);
             }
             self.failures = 0;
             return self.take(&message);

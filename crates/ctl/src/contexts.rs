@@ -48,12 +48,17 @@ struct Context {
     /// The endpoints that were added since the login. They may be unreachable from here.
     #[serde(default)]
     learned: Vec<String>,
-    /// The cluster has its own CA, so any caller can list the members.
-    #[serde(default)]
-    has_roster: bool,
-    /// The saved credentials could list the members at the login.
-    #[serde(default)]
-    can_list_members: bool,
+    /// Where the saved credentials could list the members at the login.
+    member_source: Option<MemberSource>,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum MemberSource {
+    /// Any caller can read it, but only a cluster with its own CA has one.
+    Roster,
+    /// Raft's membership, which needs a permission.
+    Raft,
 }
 
 impl Context {
@@ -80,8 +85,16 @@ impl Context {
         Some(())
     }
 
-    async fn member_urls(&self, client: &Client) -> Result<Vec<String>, client::Error> {
-        if self.discovered || self.has_roster {
+    fn member_source(&self) -> Option<MemberSource> {
+        if self.discovered { Some(MemberSource::Roster) } else { self.member_source }
+    }
+
+    async fn member_urls(
+        &self,
+        client: &Client,
+        source: MemberSource,
+    ) -> Result<Vec<String>, client::Error> {
+        if let MemberSource::Roster = source {
             return Ok(client.ca().await?.endpoints);
         }
         let members = client.programs().await?.members.into_iter().map(|it| it.member);
@@ -92,19 +105,19 @@ impl Context {
 
     /// Adds the other members at a login, or warns if the context may depend on one of several nodes.
     async fn add_members(&mut self, client: &Client) {
-        self.has_roster = self.endpoints.iter().all(|url| url.starts_with("https://"));
+        let list = async |source| self.member_urls(client, source).await.map(|urls| (source, urls));
         let listed = timeout(ATTEMPT, async {
-            match self.member_urls(client).await {
-                Err(error) if self.has_roster && !error.is_retryable() => {
-                    self.has_roster = false;
-                    self.member_urls(client).await
+            if self.endpoints.iter().all(|url| url.starts_with("https://")) {
+                match list(MemberSource::Roster).await {
+                    Err(error) if !error.is_retryable() => {}
+                    listed => return listed,
                 }
-                listed => listed,
             }
+            list(MemberSource::Raft).await
         });
         let why = match listed.await {
-            Ok(Ok(members)) => {
-                self.can_list_members = true;
+            Ok(Ok((source, members))) => {
+                self.member_source = Some(source);
                 self.follow(&members);
                 if members.len() < 2 {
                     return;
@@ -227,7 +240,7 @@ pub(super) fn is_due(common: &Common) -> bool {
         let context = Saved::load().ok()?.contexts.remove(common.context.as_ref()?)?;
         // A cluster with fewer members is usually still being set up.
         Some(
-            (context.discovered || context.can_list_members && context.follows_members)
+            (context.discovered || context.member_source.is_some() && context.follows_members)
                 && (context.endpoints.len() < 3 || is_file_old()),
         )
     };
@@ -245,7 +258,8 @@ pub(super) async fn learn_members(common: &Common) -> Option<()> {
     let name = common.context.as_ref()?;
     let known = Saved::load().ok()?.contexts.remove(name)?;
     let client = common.client().ok()?;
-    let members = timeout(LEARN_TIMEOUT, known.member_urls(&client)).await.ok()?.ok()?;
+    let source = known.member_source().unwrap_or(MemberSource::Raft);
+    let members = timeout(LEARN_TIMEOUT, known.member_urls(&client, source)).await.ok()?.ok()?;
     let mut updated = known.clone();
     updated.follow(&members)?;
     if updated.endpoints == known.endpoints && known.follows_members && !is_file_old() {
@@ -317,13 +331,11 @@ impl Login {
             discovered: was_discovered || self.ca_pin.is_some(),
             follows_members: false,
             learned: Vec::new(),
-            has_roster: false,
-            can_list_members: false,
+            member_source: None,
         };
         let client = match self.ca_pin {
             Some(pin) => {
-                let urls =
-                    common.endpoints.iter().map(|url| url.replacen("http://", "https://", 1));
+                let urls = common.endpoints.iter().map(|url| with_https(url));
                 let timeout = common.timeout.unwrap_or(CONNECT_TIMEOUT);
                 common.client_of(urls)?.authority_pin(pin).connect_deadline(timeout).build()?
             }
@@ -357,9 +369,13 @@ impl Login {
     }
 }
 
+fn with_https(url: &str) -> String {
+    url.replacen("http://", "https://", 1)
+}
+
 /// A login with a pin saves only the members, which a client behind a load balancer may not reach.
 fn warn_if_replaced(given: &[String], members: &[String]) {
-    if !given.iter().any(|url| members.contains(&url.replacen("http://", "https://", 1))) {
+    if !given.iter().any(|url| members.contains(&with_https(url))) {
         show::aside(&format!(
             "warning: saved the members' URLs instead of {}: {}. To use a load balancer, save the \
              output of `mmapctl ca cert`, and log in with --cacert instead of --ca-pin",

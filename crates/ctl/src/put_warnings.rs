@@ -78,14 +78,10 @@ impl Written<'_> {
         let old = old.filter(|old| *old != new && *old != Type::Null);
         let is_one_line = value.strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n'));
         let has_newline = self.is_piped && is_one_line && !matches!(new, Type::List | Type::Map);
-        let command = self.command_for(old);
-        let command = match old {
-            _ if has_newline => format!("printf %s VALUE | {command}"),
-            None => return,
-            Some(Type::String) => format!("{command} VALUE"),
-            Some(Type::Boolean) => format!("{command} VALUE  # true or false"),
-            Some(Type::Null | Type::Number | Type::List | Type::Map) => format!("{command} JSON"),
-        };
+        if old.is_none() && !has_newline {
+            return;
+        }
+        let command = self.command_for(old, has_newline);
         let why = match old.map(Type::name) {
             None => "the value ends with a newline; to store it without one".to_owned(),
             Some(old) => format!(
@@ -97,17 +93,23 @@ impl Written<'_> {
         show::warn_about([key], &format!("{why}, run: {command}"));
     }
 
-    /// The command line that repeats the write with this type, without the value.
-    fn command_for(&self, wanted: Option<Type>) -> String {
-        let option = wanted.map_or("", |wanted| match wanted {
-            Type::String => " --content-type text/plain",
-            Type::Null | Type::Boolean | Type::Number | Type::List | Type::Map => {
-                " --content-type application/json"
-            }
-        });
+    /// The command line that repeats the write with this type, and a placeholder for the value.
+    fn command_for(&self, wanted: Option<Type>, is_piped: bool) -> String {
+        const JSON: &str = " --content-type application/json";
+        let (option, placeholder) = match wanted {
+            None => ("", "VALUE"),
+            Some(Type::String) => (" --content-type text/plain", "VALUE"),
+            Some(Type::Boolean) => (JSON, "VALUE  # true or false"),
+            Some(Type::Null | Type::Number | Type::List | Type::Map) => (JSON, "JSON"),
+        };
         let separator = if self.key.starts_with(b"-") { " --" } else { "" };
         let key = show::text(shell_word(OsStr::from_bytes(self.key)).as_bytes());
-        format!("{}{option}{separator} {key}", self.command)
+        let command = format!("{}{option}{separator} {key}", self.command);
+        if is_piped {
+            format!("printf %s VALUE | {command}")
+        } else {
+            format!("{command} {placeholder}")
+        }
     }
 
     async fn replaced_type(&self, client: &Client, new: Type) -> Option<Type> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::extra_hosts::ExtraHostArgs;
 use super::first_member::{TIMEOUT, check_alone, enroll, has_peers, start_alone};
-use super::instructions::{Created, TokenFile, explain_directory};
+use super::instructions::{Created, TokenFile, explain_kept_keys, explain_restart};
 use super::setup::{Setup, SetupArgs};
 use super::systemd::{self, Service};
 use crate::cli::offline::rollback::Rollback;
@@ -60,7 +60,7 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         if args.admin_token_file.as_ref().is_some_and(|path| !path.exists()) {
             ctl::show::aside("warning: the cluster exists, so --admin-token-file is not written");
         }
-        return setup.resume(existing).inspect(|_| explain_directory(&setup, 0));
+        return setup.resume(existing).inspect(|_| explain_restart(&setup));
     }
     let mut config = setup.preflight()?;
     args.extra_hosts.check(&config)?;
@@ -90,7 +90,8 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         file.write(&created.admin_token)?;
     }
     setup.write_config(&config)?;
-    explain_directory(&setup, keys);
+    explain_kept_keys(&setup, keys);
+    explain_restart(&setup);
     Ok(setup.sources())
 }
 

@@ -72,12 +72,16 @@ impl Created {
     }
 }
 
-/// Says on standard error that the directory's `keys` were kept, and how to restart its node.
-pub(super) fn explain_directory(setup: &Setup<'_>, keys: u64) {
+/// Says on standard error that the directory's `keys` were kept, if it had any.
+pub(super) fn explain_kept_keys(setup: &Setup<'_>, keys: u64) {
     if keys > 0 {
         let dir = shell_word(&setup.dir);
         ctl::show::aside(&format!("the cluster keeps the existing keys in {dir} ({keys} in all)"));
     }
+}
+
+/// Says on standard error how to restart the node.
+pub(super) fn explain_restart(setup: &Setup<'_>) {
     let command = if systemd::is_state_directory(&setup.dir) {
         "systemctl restart mmapd".to_owned()
     } else {

@@ -62,6 +62,7 @@ fn extra_hosts_reach_all_certificates_and_survive_a_lost_database_and_a_restore(
     let repeated =
         site.ok("mmapd init --no-start --dir 2/data --advertise $M2 --extra-host x 2>&1");
     assert!(repeated.contains("--extra-host x is ignored"), "{repeated}");
+    assert!(repeated.contains("to restart this node later, run: mmapd --config"), "{repeated}");
 }
 
 #[test]

@@ -39,8 +39,8 @@ const PATIENCE: u64 = 600;
 const PATIENCE_PER_ENTRY: u64 = 4;
 /// How many membership changes are interrupted at the end.
 const INTERRUPTIONS: u64 = 3;
-/// More pending events mean that messages multiply, and the run would never finish. A tenth of this
-/// can pass: if a full window of single entries is reordered, the leader sends it many times.
+/// More pending events mean that messages multiply, and the run would never finish. Correct runs reach
+/// about 100,000: if a full window of single entries is reordered, the leader sends it many times.
 const PENDING_MAX: usize = 1_000_000;
 
 #[derive(Clone, Debug)]
