@@ -68,6 +68,7 @@ fn settings_are_read_in_all_forms_of_text() {
         (b"[node]\nlisten = 3002".into(), "correct it, as in listen = \"127.0.0.1:3001\""),
         (b"port = 3002".into(), "set node.listen instead"),
         (b"[node]\nport = 3002".into(), "set node.listen instead"),
+        (b"[server]\nport = 3002".into(), "set node.listen instead"),
         (b"[storage]\ndb = 5".into(), "correct it, as in db = \"data/db.mmapd\""),
         (b"[cluster]\nname = true".into(), "correct it, as in name = \"...\""),
         (b"[cluster]\npeers = [\"a\"]".into(), "write for example 2=http://10.0.0.2:3001"),

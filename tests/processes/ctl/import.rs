@@ -185,6 +185,7 @@ fn import_hides_secrets_outside_a_terminal() {
     let stored = json!({
         "DB_PASSWORD": "hunter1", "apiKey": "hunter1", "tls": {"private_key": "hunter\nhunter1\r@@ hunter"},
         "secrets": {"host": "db1"}, "old-token": "hunter1", "users": [{"db": {"password": "hunter1"}}],
+        "env": [{"name": "API_TOKEN", "value": "hunter1"}],
     });
     store(&ctl, "import", stored.to_string());
     let file = stored.to_string().replace('1', "2").replace("old-", "new-");

@@ -20,9 +20,11 @@ pub(super) fn is_secret(key: &[u8], values: [&[u8]; 2]) -> bool {
     names_secret(&String::from_utf8_lossy(name)) || documents.any(|it| has_secret_field(&it))
 }
 
+/// Also recognizes `{"name": "DB_PASSWORD", "value": ...}`, as in a container's `env`.
 fn has_secret_field(value: &serde_json::Value) -> bool {
     let mut fields = value.as_object().into_iter().flatten();
     fields.any(|(name, value)| names_secret(name) || has_secret_field(value))
+        || value.get("value").and(value["name"].as_str()).is_some_and(names_secret)
         || value.as_array().is_some_and(|items| items.iter().any(has_secret_field))
 }
 
