@@ -168,12 +168,14 @@ class Fleet:
         self.service.avoid_leader_at(1)
         if not all(self.put(2, key) for key in range(CACHED_KEYS)):
             raise SystemExit(f"{self.service.name} rejects writes")
-        self.limit_cpu()
         targets = [self.service.grpc_target(node) for node in self.service.bases]
         command = [*self.command, *(address for address, *_ in targets), *targets[0][1:], f"--processes={self.size // HOSTS}",
                    f"--rate={self.size // HOSTS // START + 1}", f"--locks={LOCKS // HOSTS}"]
         self.hosts.extend(Host(number, command) for number in range(HOSTS))
-        return self.recovery(2, RECOVERY_MAX + START)
+        seconds = self.recovery(2, RECOVERY_MAX + START)
+        # An overloaded start would scatter the clients over the nodes, so that a restart moves fewer of them.
+        self.limit_cpu()
+        return seconds
 
     def idle(self) -> float:
         time.sleep(IDLE)
