@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use bytes::Bytes;
 use etcd::messages::{SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse};
 use replica::node::backup::BackupReader;
 use serde_json::{Value as Json, json};
@@ -101,6 +102,28 @@ fn the_data_of_one_member_is_available_without_a_quorum() {
     assert_eq!(Some(finish_snapshot(Vec::new(), &mut stream)), revision);
     for call in ["maintenance/status", "maintenance/hash"] {
         gateway(survivor.addr, call, json!({})).expect(call);
+    }
+}
+
+#[test]
+fn a_node_without_a_leader_rejects_waiting_requests_when_it_shuts_down() {
+    quick_elections();
+    let mut cluster = Cluster::start(3, "");
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let survivor = &mut cluster.nodes[0];
+    wait("the leader is gone", || survivor.status()?["leader"].is_null().then_some(()));
+    let connection = Http2::to(survivor.addr);
+    let waiting = ["GET", "PUT"].map(|method| {
+        let mut exchange = connection.open(method, "/v1/keys/color").expect("a stream");
+        exchange.finish(Bytes::new());
+        exchange
+    });
+    // A connection handles its requests in order.
+    assert_eq!(connection.ask("GET", "/livez", "").0, 200);
+    survivor.stop();
+    for mut exchange in waiting {
+        let problem: Json = serde_json::from_slice(&exchange.rest().expect("a body")).unwrap();
+        assert_eq!(problem["code"], "draining", "{problem}");
     }
 }
 

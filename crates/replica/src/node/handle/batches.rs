@@ -68,11 +68,13 @@ struct Open {
 pub(crate) struct Batches {
     inbox: Inbox,
     state: Mutex<State>,
+    /// Set when the node has lost its leader during its shutdown. No other leader can connect to it.
+    pub(super) isolated: SetOnce<()>,
 }
 
 impl Batches {
     pub(crate) fn new(inbox: Inbox) -> Arc<Self> {
-        Arc::new(Self { inbox, state: Mutex::default() })
+        Arc::new(Self { inbox, state: Mutex::default(), isolated: SetOnce::new() })
     }
 
     /// Waits until the local state has all writes that were acknowledged before this call.
@@ -135,7 +137,11 @@ impl Batches {
         let (waiter, answer) = Waiter::new(Waiter::Read);
         let task = if consistency == Consistency::Lease { Task::LeaseRead } else { Task::Read };
         let result = match self.inbox.try_send(task(waiter)) {
-            Ok(()) => answer.await.map_err(|_| SubmitError::Stopped),
+            Ok(()) => tokio::select! {
+                biased;
+                _ = self.isolated.wait() => Err(SubmitError::Stopped),
+                answer = answer => answer.map_err(|_| SubmitError::Stopped),
+            },
             Err(error) => Err(error),
         };
         batch.confirmed.set(result).expect("a batch is submitted once");

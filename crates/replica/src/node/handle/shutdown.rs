@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Handle, ReadError};
 use crate::node::runtime::status::{RoleName, Status};
 use crate::node::runtime::task::Task;
+use crate::tasks;
 use engine::Event;
 
 /// How long a former leader keeps serving after it learns of its successor. Other nodes may learn
@@ -14,7 +15,8 @@ const LEADER_SPREAD: Duration = Duration::from_millis(100);
 
 impl Handle {
     /// Prepares the shutdown: `/readyz` fails and leadership is handed over. Then watches end, so
-    /// that they resume on nodes that have a leader. Other requests are still served.
+    /// that they resume on nodes that have a leader. Other requests are still served, for as long as
+    /// this node has a leader.
     ///
     /// If this node led, it returns only when its followers had time to learn of the next leader.
     /// If they still had commands on the way to this node when its connections close, the outcome
@@ -23,6 +25,12 @@ impl Handle {
         self.shared.draining.send_replace(true);
         self.give_up_leadership().await;
         self.release_clients();
+        let (mut leader, batches) = (self.shared.leader.clone(), Arc::clone(&self.shared.batches));
+        tasks::spawn(async move {
+            // The first error means that the node is gone, and the second that it was drained before.
+            drop(leader.wait_for(Option::is_none).await);
+            let _ = batches.isolated.set(());
+        });
     }
 
     #[must_use]

@@ -115,6 +115,9 @@ impl Handle {
                     if let Some(why @ Unavailable::Removed) = self.unavailable() {
                         return Err(WriteError::Unavailable(why));
                     }
+                    if self.shared.batches.isolated.initialized() {
+                        return Err(WriteError::Draining);
+                    }
                     if !wait_for_leader(&mut leader_changes, deadline).await {
                         return Err(WriteError::NoLeader);
                     }
