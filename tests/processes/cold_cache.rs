@@ -292,3 +292,30 @@ fn the_database_is_preloaded_only_if_it_fits_in_memory() {
         });
     }
 }
+
+#[test]
+fn an_evicted_database_is_preloaded_again() {
+    let mut cluster = Cluster::start(1, "[limits]\nmemory = '1GiB'\n");
+    let node = &mut cluster.nodes[0];
+    write_values(node, 0..KEYS);
+    // The kernel does not evict pages that a process has mapped.
+    stop_with_checkpoint(node);
+    node.start();
+    let file = fs::File::open(node.dir.join("db.mmapd")).unwrap();
+    let size = file.metadata().unwrap().len();
+    let has_read = |bytes| {
+        (node.thread_time("preload").is_none() && io_counter(node, "rchar")? >= bytes).then_some(())
+    };
+    wait("the first preload", || has_read(size));
+    let before = ["rchar", "read_bytes"].map(|name| io_counter(node, name).unwrap());
+    let mut client = node.client();
+    for number in 0..KEYS {
+        fadvise(&file, 0, None, Advice::DontNeed).expect("it is evicted");
+        assert_eq!(client.read(&format!("{number:04}")).unwrap().body.len(), VALUE);
+    }
+    let has_disk = io_counter(node, "read_bytes").filter(|bytes| *bytes > before[1]);
+    if require("disk", has_disk.ok_or("the temporary directory is not on a disk".into())).is_some()
+    {
+        wait("the second preload", || has_read(before[0] + size));
+    }
+}

@@ -71,6 +71,7 @@ use options::{
 use raft::types::ClusterId;
 use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
+use runtime::preloads::Preloads;
 use runtime::settings_mirror::SettingsMirror;
 use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
 use runtime::task::Task;
@@ -212,6 +213,8 @@ impl Node {
                 is_superseded: Arc::clone(&is_superseded),
                 published: core.published(),
                 page_readers: Arc::new(sync::Semaphore::new(options::PAGE_READERS)),
+                // Half of the machine's or container's memory, if the limit is automatic.
+                preloads: Preloads::new(config.available_memory() / 4 * 3),
                 archive_log,
                 applied,
                 leader_revision: AtomicU64::new(0),
@@ -257,8 +260,7 @@ impl Node {
             inbox,
             tick: config.raft.tick,
             step_limit: config.raft.heartbeat,
-            // Half of the machine's or container's memory, if the limit is automatic.
-            preload_max: config.available_memory() / 4 * 3,
+            preloads: Arc::clone(&handle.shared.preloads),
             status: status_sender,
             leader: leader_sender,
             term: Arc::clone(&handle.shared.term),

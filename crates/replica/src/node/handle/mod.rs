@@ -35,6 +35,7 @@ pub use writes::FORWARDED_MAX;
 
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
+use super::runtime::preloads::Preloads;
 use super::runtime::scrub::ScrubRequest;
 use super::runtime::settings_mirror::SettingsMirror;
 use super::runtime::status::Status;
@@ -82,6 +83,7 @@ pub(super) struct Shared {
     pub(super) published: Published,
     /// One permit for each thread that may read pages for a client.
     pub(super) page_readers: Arc<Semaphore>,
+    pub(super) preloads: Arc<Preloads>,
     pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,

@@ -66,6 +66,7 @@ impl Handle {
     /// Reads the keys' pages on another thread. Entries have their own readers, and never wait for these.
     pub async fn read_pages(&self, view: View, keys: Vec<Vec<u8>>) {
         telemetry::metrics::install().page_cache.read_misses.increment(1);
+        self.shared.preloads.record_miss();
         let permit = self.shared.page_readers.clone().acquire_owned().await;
         let read = crate::tasks::spawn_blocking(move || {
             view.read_pages(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());

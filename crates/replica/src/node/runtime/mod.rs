@@ -3,6 +3,7 @@
 
 pub(super) mod executor;
 pub(super) mod foreign_clusters;
+pub(super) mod preloads;
 pub(super) mod scrub;
 pub(super) mod settings_mirror;
 pub(super) mod status;

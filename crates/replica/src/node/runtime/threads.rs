@@ -9,7 +9,7 @@
 //! | `compact` | defragments the database | it can take hours |
 //! | `unmap` | closes removed files | freeing the blocks of a large one takes seconds |
 //! | `scrub` | reads the disk for corruption | it takes hours |
-//! | `preload` | reads the database into the page cache at startup | the node serves meanwhile |
+//! | `preload` | reads the database into the page cache | the node serves meanwhile |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
@@ -31,6 +31,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
+use super::preloads::Preloads;
 use super::scrub::{ScrubRequest, Scrubber};
 use super::settings_mirror::SettingsMirror;
 use super::status::{MetricsRecorder, Status, role_name};
@@ -106,8 +107,7 @@ pub(crate) struct Context {
     pub(crate) tick: Duration,
     /// The time after which a step applies no further entry.
     pub(crate) step_limit: Duration,
-    /// The largest database file that is read into the page cache at startup.
-    pub(crate) preload_max: u64,
+    pub(crate) preloads: Arc<Preloads>,
     pub(crate) status: watch::Sender<Arc<Status>>,
     pub(crate) term: Arc<AtomicU64>,
     pub(crate) is_initialized: Arc<AtomicBool>,
@@ -155,13 +155,7 @@ pub(crate) fn start(
         scrubber.run();
         Ok(())
     })?;
-    if core.db().size_bytes() <= context.preload_max {
-        let (preload, throttle) = (core.db().preload(), Arc::clone(&context.throttle));
-        spawn("preload", &context.fatal, move || {
-            preload.run(&*throttle);
-            Ok(())
-        })?;
-    }
+    preload_if_due(&core, &context);
     let clock = Clock::new();
     core.set_step_timer(Box::new(StepLimit { clock, limit: context.step_limit }));
     let (fatal, inbox, tick) = (context.fatal.clone(), context.inbox.clone(), context.tick);
@@ -190,6 +184,17 @@ pub(crate) fn start(
         // The thread that panicked has reported it.
         Ended::Panicked => Ok(()),
     })
+}
+
+fn preload_if_due(core: &Core<Waiter>, context: &Context) {
+    let Some(running) = context.preloads.begin(core.db().size_bytes()) else { return };
+    let (preload, throttle) = (core.db().preload(), Arc::clone(&context.throttle));
+    // The node also works if the thread cannot be started.
+    drop(spawn("preload", &context.fatal, move || {
+        preload.run(&*throttle);
+        drop(running);
+        Ok(())
+    }));
 }
 
 enum Work<J> {
@@ -431,6 +436,9 @@ impl NodeLoop {
         }
         let is_status_due = self.ticks.take_status_due(ticks);
         self.context.recorder.record_step(&self.core, &actions.measured, is_status_due);
+        if is_status_due {
+            preload_if_due(&self.core, &self.context);
+        }
         // On a full disk, the sizes in the status admit writes. A tick of writes could otherwise use
         // up the space that deletes need.
         let has_used_space = actions.measured.applied > 0 && self.context.throttle.no_space();
@@ -604,6 +612,7 @@ impl NodeLoop {
 
     fn read_pages(&self, job: PageJob) {
         telemetry::metrics::install().page_cache.entry_misses.increment(1);
+        self.context.preloads.record_miss();
         let (inbox, purpose) = (self.context.inbox.clone(), job.purpose);
         let _runtime = self.context.runtime.enter();
         let read = tasks::spawn_blocking(|| job.run());
