@@ -1,4 +1,4 @@
-"""Builds target/dist/mmapd with profile-guided optimisation. It takes about 105 CPU minutes.
+"""Builds target/dist/mmapd with profile-guided optimisation.
 
     python3 benches/end_to_end/train.py
 

@@ -443,6 +443,17 @@ fn a_node_that_waits_for_its_peers_serves_its_pages_and_one_metric() {
 }
 
 #[test]
+fn health_says_what_a_node_waits_for_and_does_not_advise_itself() {
+    let mut cluster = Cluster::new(3, "");
+    let node = &mut cluster.nodes[0];
+    node.spawn();
+    waits_for(node, "waiting to bootstrap");
+    let health = shell(&node.dir, &format!("mmapctl health --endpoint {}", node.addr)).output();
+    let text = String::from_utf8(health.unwrap().stdout).unwrap();
+    assert!(text.contains("no cluster yet") && !text.contains("mmapctl health"), "{text}");
+}
+
+#[test]
 fn the_files_of_a_bootstrap_are_not_counted_as_maps_of_the_database() {
     let [single, cluster] = [1, 3].map(|size| Cluster::start(size, ""));
     let [single, member] = [&single.nodes[0], &cluster.nodes[0]];

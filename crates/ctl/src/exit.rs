@@ -113,8 +113,13 @@ impl Failure {
             }
         };
         let failure = Self::of_read(error);
-        let advice = failure.advice.filter(|it| !others_are_up || *it != START_A_NODE);
-        Self { text, advice, ..failure }
+        let failure = Self { text, ..failure };
+        if others_are_up { failure.without_advice(START_A_NODE) } else { failure }
+    }
+
+    /// Drops this advice, and keeps any other.
+    pub(crate) fn without_advice(self, advice: &str) -> Self {
+        Self { advice: self.advice.filter(|it| *it != advice), ..self }
     }
 
     /// The oldest revision in the history, if the command failed because it needed an earlier one.
@@ -168,6 +173,7 @@ const START_A_NODE: &str = "If no node is running, `mmapd` starts one. \
     Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
 const START_THE_CLUSTER: &str = "Check that the nodes are running. \
     Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
+pub(crate) const RUN_HEALTH: &str = "`mmapctl health` shows the cause and the remedy.";
 
 /// The option or command that helps with an error.
 fn advice(error: &Error) -> Option<&'static str> {
@@ -183,7 +189,7 @@ fn advice(error: &Error) -> Option<&'static str> {
     } else if error.is("unauthenticated") {
         Some("Pass a valid token with --token or MMAPD_TOKEN, or with --cert and --key.")
     } else if error.is("no-leader") {
-        Some("`mmapctl health` shows the cause and the remedy.")
+        Some(RUN_HEALTH)
     } else if error.is("forbidden") {
         Some("`mmapctl whoami` lists the token's permissions.")
     } else {
