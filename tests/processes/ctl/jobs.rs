@@ -272,6 +272,20 @@ fn ctrl_c_releases_the_lock_and_ctrl_z_does_not_outlast_it() {
 }
 
 #[test]
+fn a_job_that_ignores_an_immediate_ctrl_z_does_not_outlast_the_lock() {
+    let (_cluster, ctl, dir) = setup();
+    let dir = dir.path();
+    // With the batch policy, the command usually runs before its parent returns from the spawn.
+    let line = r#"set -m; chrt --batch 0 "$MMAPCTL" lock run jobs --ttl=5s -- sh -c '
+        trap "" TSTP; kill -TSTP 0; echo $$ >pid; echo >began; exec sleep 600'; read; fg"#;
+    let (child, mut keyboard) = terminal(&ctl, dir, line);
+    take(dir, "began");
+    wait("the command is killed", || (!is_running(dir, "pid")).then_some(()));
+    keyboard.write_all(b"\n").expect("it reads");
+    assert_eq!(result(child).0, UNAVAILABLE);
+}
+
+#[test]
 fn ignored_user_signals_stay_ignored() {
     let (_cluster, ctl, dir) = setup();
     let line = r#"trap '' USR1 USR2; "$MMAPCTL" lock run jobs -- sh -c 'kill -USR1 $$; kill -USR2 $$; exit 7'"#;

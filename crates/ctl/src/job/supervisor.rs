@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
@@ -89,19 +89,26 @@ async fn supervise(command: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-fn spawn(command: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, Started> {
+fn spawn(words: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, Started> {
+    let mut command = process::command(words, start.is_group);
+    // On a terminal, the command stays in the foreground group, and we leave it first: Ctrl-Z must not stop us too.
+    // A session leader's group ignores Ctrl-Z, but only while the command's parent stays in it.
+    let group = group_of(None);
+    if let Some(group) = group.filter(|it| !start.is_group && Some(*it) != own_session()) {
+        command.process_group(group.as_raw_pid());
+        let _ = setpgid(None, None);
+    }
     if start.shutdown.is_too_late_to_start(clock::now()) {
         return Err(Started::TooLate);
     }
-    let child = process::command(command, start.is_group).stdin(input).spawn();
+    let child = command.stdin(input).spawn();
     let child =
-        child.map_err(|error| Started::Failed(format!("{}: {error}", command[0].display())))?;
-    // On a terminal, the command has inherited the foreground group. Ctrl-Z must not stop us too.
-    // A session leader's group ignores Ctrl-Z, but only while the command's parent stays in it.
-    if own_session().is_none_or(|it| Some(it) != group_of(None)) {
+        child.map_err(|error| Started::Failed(format!("{}: {error}", words[0].display())))?;
+    // The command cannot join a group of another PID namespace, so it had to inherit that one.
+    if group.is_none() {
         let _ = setpgid(None, None);
     }
-    // Nor must a message, if the terminal suspends background writers.
+    // A message must not stop us either, if the terminal suspends background writers.
     let _ = SigSet::from(SIGTTOU).thread_block();
     Ok(Target { pid: Pid::from_child(&child), is_group: start.is_group })
 }
