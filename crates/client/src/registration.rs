@@ -246,8 +246,10 @@ impl Renewer {
                 let code = |error: &Error| error.problem().map(|it| it.status);
                 if self.status.borrow().error.as_ref().map(code) != Some(code(&error)) {
                     // An attempt is too short for a node to report that it has no leader.
-                    let is_silent = matches!(error, Error::Broken(_));
-                    let hint = if is_silent { "; the cluster may have no quorum" } else { "" };
+                    let timed_out = matches!(error, Error::Broken(_))
+                        || error.is("outcome-unknown")
+                        || error.is("out-of-time");
+                    let hint = if timed_out { "; the cluster may have no quorum" } else { "" };
                     log::warn!("cannot update the registration: {error}{hint}");
                 }
                 let pause = self.ttl / if error.is_retryable() { 20 } else { 3 };

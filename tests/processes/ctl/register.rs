@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::Child;
 
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::jobs::{is_running, setup, signal, take};
 use super::support::process::{Cluster, wait};
 use super::support::timing::no_pauses;
-use super::{Ctl, USAGE, ended};
+use super::{Ctl, USAGE, answers, ended};
 
 const SERVICE: &str =
     "trap 'exit 9' TERM; echo $$ >pid; echo >began; while [ -e pid ]; do sleep 0.05; done; exit 7";
@@ -88,11 +89,38 @@ fn an_outage_delays_neither_the_start_nor_the_stop() {
 #[test]
 fn the_warning_in_an_outage_mentions_the_lost_quorum() {
     no_pauses();
-    let mut cluster = Cluster::start(3, "");
+    for survivor_leads in [true, false] {
+        let mut cluster = Cluster::start(3, "");
+        let (leader, _) = cluster.leader_after(0);
+        cluster.nodes.rotate_left((leader + usize::from(!survivor_leads)) % 3);
+        let survivor = Ctl::of(&cluster).endpoints.swap_remove(0);
+        cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
+        assert_warning_mentions_quorum(survivor);
+    }
+}
+
+/// A leader without a quorum times out at about the same moment as the client, and can be first.
+#[test]
+fn the_warning_mentions_the_lost_quorum_if_the_node_times_out_first() {
+    for (status, code, outcome) in
+        [(504, "outcome-unknown", "unknown"), (503, "out-of-time", "not-applied")]
+    {
+        let problem = json!({
+            "type": "about:blank", "title": "Timeout", "status": status, "code": code, "detail": "too late",
+            "outcome": outcome, "retryable": true, "request_id": "1",
+        });
+        let (body, head) =
+            (problem.to_string(), "Content-Type: application/problem+json\r\nConnection: close");
+        let length = body.len();
+        assert_warning_mentions_quorum(answers(format!(
+            "HTTP/1.1 {status} Timeout\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}"
+        )));
+    }
+}
+
+fn assert_warning_mentions_quorum(endpoint: String) {
     let dir = tempfile::tempdir().expect("a directory");
-    let survivor = Ctl { endpoints: Ctl::of(&cluster).endpoints[2..].into() };
-    cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
-    let child = register(&survivor, dir.path(), &["--ttl=1s"]);
+    let child = register(&Ctl { endpoints: vec![endpoint] }, dir.path(), &["--ttl=1s"]);
     wait_for_message(dir.path(), "cannot update the registration");
     signal(&child, Signal::TERM);
     let (code, said) = ended(child, dir.path());
