@@ -38,8 +38,7 @@ pub fn program() -> &'static str {
 pub struct Failure {
     code: u8,
     text: String,
-    /// What the user can do about it.
-    advice: Option<&'static str>,
+    advice: Option<Advice>,
     /// The oldest revision in the history, if the command needed an earlier one.
     oldest_revision: Option<u64>,
 }
@@ -114,11 +113,11 @@ impl Failure {
         };
         let failure = Self::of_read(error);
         let failure = Self { text, ..failure };
-        if others_are_up { failure.without_advice(START_A_NODE) } else { failure }
+        if others_are_up { failure.without_advice(Advice::StartNode) } else { failure }
     }
 
     /// Drops this advice, and keeps any other.
-    pub(crate) fn without_advice(self, advice: &str) -> Self {
+    pub(crate) fn without_advice(self, advice: Advice) -> Self {
         Self { advice: self.advice.filter(|it| *it != advice), ..self }
     }
 
@@ -133,14 +132,14 @@ impl Failure {
 
     /// The message and its advice on one line.
     pub(crate) fn to_sentences(&self) -> String {
-        let advice = self.advice.map(|it| format!(" {it}")).unwrap_or_default();
+        let advice = self.advice.map(|it| format!(" {}", it.text())).unwrap_or_default();
         format!("{}.{advice}", self.text.trim_end_matches('.'))
     }
 
     /// Prints the message and returns the exit code.
     pub fn report(&self) -> ExitCode {
         if !self.text.is_empty() {
-            let advice = self.advice.map(|it| format!("\n  {it}")).unwrap_or_default();
+            let advice = self.advice.map(|it| format!("\n  {}", it.text())).unwrap_or_default();
             // If standard error is closed, the exit code is enough.
             let _ = writeln!(io::stderr(), "{}: {}{advice}", program(), self.text);
         }
@@ -165,35 +164,64 @@ impl From<Error> for Failure {
             Error::Broken(_) | Error::Unexpected(_) => FAILURE,
         };
         let oldest_revision = error.problem().and_then(|it| it.oldest_revision);
-        Self { code, text: error.to_string(), advice: advice(&error), oldest_revision }
+        Self { code, text: error.to_string(), advice: Advice::of(&error), oldest_revision }
     }
 }
 
-const START_A_NODE: &str = "If no node is running, `mmapd` starts one. \
-    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
-const START_THE_CLUSTER: &str = "Check that the nodes are running. \
-    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait.";
-pub(crate) const RUN_HEALTH: &str = "`mmapctl health` shows the cause and the remedy.";
-
 /// The option or command that helps with an error.
-fn advice(error: &Error) -> Option<&'static str> {
-    let (urls, failures): (Vec<_>, Vec<_>) = error.connect_failures().into_iter().unzip();
-    if failures.contains(&ConnectFailure::UnknownCa) {
-        Some("Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.")
-    } else if failures.contains(&ConnectFailure::ClientCertificate) {
-        Some("Pass a certificate signed by the cluster's CA with --cert FILE and --key FILE.")
-    } else if !failures.is_empty() && failures.iter().all(|it| *it == ConnectFailure::Refused) {
-        // Without options, `mmapd` starts an empty node that has no TLS.
-        let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
-        Some(if uses_tls { START_THE_CLUSTER } else { START_A_NODE })
-    } else if error.is("unauthenticated") {
-        Some("Pass a valid token with --token or MMAPD_TOKEN, or with --cert and --key.")
-    } else if error.is("no-leader") {
-        Some(RUN_HEALTH)
-    } else if error.is("forbidden") {
-        Some("`mmapctl whoami` lists the token's permissions.")
-    } else {
-        None
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Advice {
+    PassCa,
+    PassCertificate,
+    StartNode,
+    StartCluster,
+    PassToken,
+    RunHealth,
+    RunWhoami,
+}
+
+impl Advice {
+    fn of(error: &Error) -> Option<Self> {
+        let (urls, failures): (Vec<_>, Vec<_>) = error.connect_failures().into_iter().unzip();
+        if failures.contains(&ConnectFailure::UnknownCa) {
+            Some(Self::PassCa)
+        } else if failures.contains(&ConnectFailure::ClientCertificate) {
+            Some(Self::PassCertificate)
+        } else if !failures.is_empty() && failures.iter().all(|it| *it == ConnectFailure::Refused) {
+            // Without options, `mmapd` starts an empty node that has no TLS.
+            let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
+            Some(if uses_tls { Self::StartCluster } else { Self::StartNode })
+        } else if error.is("unauthenticated") {
+            Some(Self::PassToken)
+        } else if error.is("no-leader") {
+            Some(Self::RunHealth)
+        } else if error.is("forbidden") {
+            Some(Self::RunWhoami)
+        } else {
+            None
+        }
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Self::PassCa => "Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.",
+            Self::PassCertificate => {
+                "Pass a certificate signed by the cluster's CA with --cert FILE and --key FILE."
+            }
+            Self::StartNode => {
+                "If no node is running, `mmapd` starts one. \
+                Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait."
+            }
+            Self::StartCluster => {
+                "Check that the nodes are running. \
+                Use --endpoint URL or MMAPD_ENDPOINTS for another address, or a longer --timeout to wait."
+            }
+            Self::PassToken => {
+                "Pass a valid token with --token or MMAPD_TOKEN, or with --cert and --key."
+            }
+            Self::RunHealth => "`mmapctl health` shows the cause and the remedy.",
+            Self::RunWhoami => "`mmapctl whoami` lists the token's permissions.",
+        }
     }
 }
 
@@ -203,9 +231,9 @@ mod tests {
 
     #[test]
     fn a_new_node_is_not_suggested_for_a_cluster_with_tls() {
-        let refused = |url| advice(&Error::Unreachable(format!("{url}: Connection refused")));
-        assert_eq!(refused("http://127.0.0.1:3001"), Some(START_A_NODE));
-        assert_eq!(refused("https://127.0.0.1:3001"), Some(START_THE_CLUSTER));
+        let refused = |url| Advice::of(&Error::Unreachable(format!("{url}: Connection refused")));
+        assert_eq!(refused("http://127.0.0.1:3001"), Some(Advice::StartNode));
+        assert_eq!(refused("https://127.0.0.1:3001"), Some(Advice::StartCluster));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::endpoints::node_clients;
-use super::exit::RUN_HEALTH;
+use super::exit::Advice;
 use super::{Common, Failure, Output, show};
 use client::{
     Client, Error, Health, HealthFinding, MemberHealth, Severity, Verdict, url_without_user,
@@ -85,7 +85,7 @@ fn not_checked(errors: Vec<(String, Error)>) -> Health {
         let cause = if error.is("not-found") {
             format!("{url} runs a release without health checks; use `mmapctl status`")
         } else {
-            Failure::of_node(&url, error, false).without_advice(RUN_HEALTH).to_sentences()
+            Failure::of_node(&url, error, false).without_advice(Advice::RunHealth).to_sentences()
         };
         HealthFinding {
             name: "not-checked".into(),
