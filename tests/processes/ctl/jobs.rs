@@ -238,6 +238,13 @@ fn terminal(ctl: &Ctl, dir: &Path, line: &str) -> (Child, ChildStdin) {
     (child, keyboard)
 }
 
+/// The shell must resume `mmapctl` once it has read a line.
+fn assert_killed_while_suspended(dir: &Path, shell: Child, mut keyboard: ChildStdin) {
+    wait("the command is killed", || (!is_running(dir, "pid")).then_some(()));
+    keyboard.write_all(b"\n").expect("it reads");
+    assert_eq!(result(shell).0, UNAVAILABLE);
+}
+
 #[test]
 fn a_command_reads_from_its_terminal() {
     let (_cluster, ctl, dir) = setup();
@@ -266,9 +273,7 @@ fn ctrl_c_releases_the_lock_and_ctrl_z_does_not_outlast_it() {
     let (child, mut keyboard) = terminal(&ctl, dir, &format!("set -m; {}; read; fg", run("5s")));
     take(dir, "began");
     keyboard.write_all(b"\x1a").expect("it reads");
-    wait("the command is killed", || (!is_running(dir, "pid")).then_some(()));
-    keyboard.write_all(b"\n").expect("it reads");
-    assert_eq!(result(child).0, UNAVAILABLE);
+    assert_killed_while_suspended(dir, child, keyboard);
 }
 
 #[test]
@@ -278,11 +283,9 @@ fn a_job_that_ignores_an_immediate_ctrl_z_does_not_outlast_the_lock() {
     // With the batch policy, the command usually runs before its parent returns from the spawn.
     let line = r#"set -m; chrt --batch 0 "$MMAPCTL" lock run jobs --ttl=5s -- sh -c '
         trap "" TSTP; kill -TSTP 0; echo $$ >pid; echo >began; exec sleep 600'; read; fg"#;
-    let (child, mut keyboard) = terminal(&ctl, dir, line);
+    let (child, keyboard) = terminal(&ctl, dir, line);
     take(dir, "began");
-    wait("the command is killed", || (!is_running(dir, "pid")).then_some(()));
-    keyboard.write_all(b"\n").expect("it reads");
-    assert_eq!(result(child).0, UNAVAILABLE);
+    assert_killed_while_suspended(dir, child, keyboard);
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn spawn(words: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, St
     let group = group_of(None);
     if let Some(group) = group.filter(|it| !start.is_group && Some(*it) != own_session()) {
         command.process_group(group.as_raw_pid());
-        let _ = setpgid(None, None);
+        leave_process_group();
     }
     if start.shutdown.is_too_late_to_start(clock::now()) {
         return Err(Started::TooLate);
@@ -106,11 +106,16 @@ fn spawn(words: &[OsString], input: OwnedFd, start: &Start) -> Result<Target, St
         child.map_err(|error| Started::Failed(format!("{}: {error}", words[0].display())))?;
     // The command cannot join a group of another PID namespace, so it had to inherit that one.
     if group.is_none() {
-        let _ = setpgid(None, None);
+        leave_process_group();
     }
     // A message must not stop us either, if the terminal suspends background writers.
     let _ = SigSet::from(SIGTTOU).thread_block();
     Ok(Target { pid: Pid::from_child(&child), is_group: start.is_group })
+}
+
+fn leave_process_group() {
+    // It fails only for a session leader, which has its own group already.
+    let _ = setpgid(None, None);
 }
 
 struct Supervised {
