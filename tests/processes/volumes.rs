@@ -108,7 +108,8 @@ fn volume_mounted_during_an_automatic_restore_stays_unchanged() {
     pods.node(1).kill();
     assert!(contents(&volume) == before, "the volume has changed");
 
-    drop(lock);
+    // Closing is not enough: another test's child has a copy of the descriptor until its `exec`.
+    lock.unlock().unwrap();
     pods.start(&[1]);
     assert_eq!(pods.get(1), "last");
     assert_eq!(pods.json(1, "/v1/status")["cluster_id"], cluster);
