@@ -187,6 +187,7 @@ struct Sim {
     now: u64,
     births: u64,
     events: BinaryHeap<Due>,
+    pending_max: usize,
     config: Config,
     faults: Faults,
     nodes: Vec<NodeId>,
@@ -251,6 +252,7 @@ impl Sim {
             now: 0,
             births: 0,
             events: BinaryHeap::new(),
+            pending_max: PENDING_MAX,
             config,
             faults,
             nodes: nodes.clone(),
@@ -399,7 +401,7 @@ impl Sim {
     }
 
     fn next(&mut self) {
-        assert!(self.events.len() < PENDING_MAX, "message storm: {}", self.state());
+        assert!(self.events.len() < self.pending_max, "message storm: {}", self.state());
         let Due(time, _, event) = self.events.pop().expect("ticks never end");
         self.now = time;
         if let Some(until) =
@@ -802,7 +804,9 @@ fn no_seed_breaks_a_promise() {
 
 #[test]
 fn one_seed_is_one_trace() {
+    // Mutation tests run this, and would time out before a message storm reaches the usual limit.
+    let run = |seed| Sim { pending_max: PENDING_MAX / 100, ..Sim::new(seed) }.run();
     for seed in 1..=3 {
-        assert_eq!(Sim::new(seed).run(), Sim::new(seed).run());
+        assert_eq!(run(seed), run(seed));
     }
 }
