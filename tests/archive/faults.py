@@ -17,7 +17,7 @@ from tests.archive.harness import (
     read,
     restore_command,
 )
-from tests.support.commands import Running, run
+from tests.support.commands import Running, fake_clock, run
 from tests.support.nodes import Mmapd, wait_for
 
 
@@ -25,9 +25,7 @@ class Skewed(Mmapd):
     """The nodes' wall clocks differ by seconds, so the stamps in the log go back and forth."""
 
     def start(self, node: int) -> None:
-        library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-        self.settings = {**self.settings, "LD_PRELOAD": str(library), "FAKETIME": ["+0", "+2", "-3"][node],
-                         "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        self.settings = {**self.settings, **fake_clock(["+0", "+2", "-3"][node])}
         super().start(node)
 
 

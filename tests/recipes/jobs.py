@@ -13,10 +13,10 @@ import sys
 import time
 from collections import Counter
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 from tests.clients.cluster import NODES
 from tests.recipes.network import Program, Site, isolate
+from tests.support.commands import fake_clock
 from tests.support.nodes import wait_for
 
 # It ignores SIGTERM. The one that gets the file `slow` would outlast its lease.
@@ -30,7 +30,6 @@ FAULTS = ["SIGTERM", "SIGKILL", "SIGSTOP", "cut off the runner", "kill the leade
 
 
 def start_round(site: Site, token: str, periods: list[datetime], options: str) -> dict[str, Program]:
-    library = str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")))
     skews = [random.uniform(0, 0.3) for _ in NODES]
     ticks = sorted((skews[runner] + 0.15 * n, runner, period) for runner in NODES for n, period in enumerate(periods))
     started, began = {}, time.monotonic()
@@ -39,7 +38,7 @@ def start_round(site: Site, token: str, periods: list[datetime], options: str) -
         started[f"{period:%FT%TZ} {runner}"] = site.launch(
             f"ip netns exec n{runner} mmapctl lock run jobs/report --once-per 1m --wait 2m {options} "
             "-- env -u LD_PRELOAD sh -c 'sh worker; true'",
-            token, RUNNER=str(runner), TZ="UTC", LD_PRELOAD=library, FAKETIME=f"@{period:%F %T}", FAKETIME_DONT_FAKE_MONOTONIC="1")
+            token, RUNNER=str(runner), TZ="UTC", **fake_clock(f"@{period:%F %T}"))
     return started
 
 

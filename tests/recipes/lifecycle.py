@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 from tests.archive.harness import SeaweedFs, isolate
+from tests.support.commands import fake_clock
 from tests.support.nodes import wait_for
 
 APPLICATION = """
@@ -27,6 +28,11 @@ while True:
 """
 JOB = "mmapctl lock run jobs/report --once-per 1d --ttl 10m --wait 1h -- sh -c 'echo $MMAPD_PERIOD >>reports'"
 HOSTS = ["host1", "host2"]
+
+
+def days_later(days: int, line: str) -> str:
+    variables = " ".join(f"{name}={value}" for name, value in fake_clock(f"+{days}d").items())
+    return f"env {variables} {line}"
 
 
 class Installation:
@@ -80,7 +86,7 @@ class Installation:
     def next_day(self) -> None:
         """Both hosts start the daily job at the same time."""
         self.days += 1
-        line = f"faketime --exclude-monotonic -f +{self.days}d {JOB}"
+        line = days_later(self.days, JOB)
         for host, process in [(host, self.start(host, line, host)) for host in HOSTS]:
             assert process.wait() == 0, log_of(host)
         periods = Path("reports").read_text().split()
@@ -153,7 +159,7 @@ def that_node_is_replaced(site: Installation) -> None:
 def hosts_and_backups_have_followed(site: Installation) -> None:
     def endpoints(host: str) -> list[str]:
         # A day later, the context is due to be refreshed.
-        assert site.run("faketime --exclude-monotonic -f +1d mmapctl get app/workers", host) == "32"
+        assert site.run(days_later(1, "mmapctl get app/workers"), host) == "32"
         return re.findall(r":(300\d)\b", site.run("mmapctl context list", host).split()[-1])
 
     wait_for(lambda: all(endpoints(host) == ["3002", "3003", "3004"] for host in HOSTS), "the hosts know node 4")

@@ -15,6 +15,15 @@ ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 60
 
 
+def fake_clock(spec: str) -> dict[str, str]:
+    """The variables that give a process another time of day, in libfaketime's format.
+
+    The `faketime` command is no alternative: it fails if a killed process with the same pid has left a semaphore.
+    """
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    return {"LD_PRELOAD": str(library), "FAKETIME": spec, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
 def run(*command: object, cwd: Path = ROOT, env: Mapping[str, str] | None = None, typed: str = "") -> str:
     """Returns the command's standard output. A failure raises RuntimeError with all of its output."""
     words = [str(word) for word in command]
