@@ -99,6 +99,9 @@ fn remedy_of_io(action: &str, file: &str, source: &io::Error) -> String {
          (`dmesg`) whether its disk failed, then start again"
             .into();
     }
+    if matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        return "free disk space or raise the disk quota, then start again".into();
+    }
     "check the disk and its free space, then start again".into()
 }
 

@@ -533,6 +533,12 @@ impl Raft {
         self.hard.term
     }
 
+    /// The current term and vote. They may not be durable yet.
+    #[must_use]
+    pub fn hard_state(&self) -> HardState {
+        self.hard
+    }
+
     /// The candidate that it voted for in its term.
     #[must_use]
     pub fn voted_for(&self) -> Option<NodeId> {

@@ -5,8 +5,8 @@ use std::io;
 use raft::types::{Index, NodeId};
 
 /// A storage error. The caller decides by the variant: it reports `Locked`, `Foreign`, `Outdated`
-/// and `Invalid` to the operator at startup, and `Full` to the client. After any other error the
-/// process must exit.
+/// and `Invalid` to the operator at startup, and `Full` to the client. It retries later if
+/// [`is_no_space`]. After any other error the process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The database has used up its address space, or an import exceeds the quota.
@@ -97,8 +97,7 @@ pub enum StoreError {
     /// A read exceeded the budget that its caller set. Nothing is wrong with the store.
     #[error("the read exceeded its budget")]
     OverBudget,
-    /// The operating system reported an error. After a failed sync the page cache cannot be
-    /// trusted, so this is fatal whatever the cause, and there is no retry.
+    /// The operating system reported an error. It is fatal unless [`is_no_space`].
     #[error("{action} {file} failed: {source}")]
     Io {
         /// The operation: `pwrite`, `msync`, `rename` and so on.
@@ -127,28 +126,58 @@ impl StoreError {
         let file = file.into();
         move |source| Self::Io { action, file, source }
     }
+
+    /// Converts the error of a file that is not in use yet and will be discarded. Nothing relies on
+    /// its content, so a sync that failed for lack of space satisfies [`is_no_space`].
+    #[must_use]
+    pub fn of_draft(mut self) -> Self {
+        if let Self::Io { action: action @ "msync", .. } = &mut self {
+            *action = FLUSH_DRAFT;
+        }
+        self
+    }
+
+    /// Converts the error of a step that follows an irreversible one, so that it does not satisfy
+    /// [`is_no_space`]. Only the next start can complete or undo such a change.
+    pub(crate) fn unrecoverable(mut self) -> Self {
+        if is_no_space(&self)
+            && let Self::Io { action, .. } = &mut self
+        {
+            *action = "completing the change of";
+        }
+        self
+    }
 }
 
-/// Whether a write failed because the disk or a disk quota is full. Nothing is lost in that case,
-/// and the write can be retried. Never true for a failed sync, which leaves the disk's content
-/// unknown.
+const FLUSH_DRAFT: &str = "flush";
+
+/// The actions that can be retried. On a copy-on-write file system each of them needs space, even an
+/// overwrite or an `unlink`. Syncs are missing: after a failed one, the kernel may have dropped the
+/// data and still report success for the next.
+const RETRYABLE: [&str; 9] = [
+    "pwrite",
+    "create",
+    "fallocate",
+    "ftruncate",
+    "mkdir",
+    "rename",
+    "rename to",
+    "unlink",
+    FLUSH_DRAFT,
+];
+
+/// Whether a call failed because the disk or a disk quota is full, and can be retried. Every function
+/// of a running store that returns such an error has lost nothing and has consumed no input.
 #[must_use]
 pub fn is_no_space(error: &StoreError) -> bool {
-    match error {
-        StoreError::Io { action: "pwrite" | "create" | "fallocate", source, .. } => {
-            matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        }
-        StoreError::Io { .. }
-        | StoreError::Full { .. }
-        | StoreError::Corrupt { .. }
-        | StoreError::Foreign { .. }
-        | StoreError::Outdated { .. }
-        | StoreError::Replaced { .. }
-        | StoreError::Duplicate { .. }
-        | StoreError::Locked { .. }
-        | StoreError::BeingRead { .. }
-        | StoreError::Invalid { .. }
-        | StoreError::OverBudget
-        | StoreError::Ended => false,
+    matches!(error, StoreError::Io { action, source, .. } if RETRYABLE.contains(action)
+        && matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+}
+
+/// Turns an error that satisfies [`is_no_space`] into `None`.
+pub fn unless_full<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match result {
+        Err(error) if is_no_space(&error) => Ok(None),
+        result => result.map(Some),
     }
 }

@@ -44,7 +44,7 @@ pub use disk::heap::HeapPages;
 pub use disk::reserve::Reserve;
 pub use disk::resident::{major_faults, resident_bytes};
 pub use disk::throttle::{Throttle, Unthrottled};
-pub use error::{StoreError, is_no_space};
+pub use error::{StoreError, is_no_space, unless_full};
 pub use foreign_files::{peek_identity, refuse_foreign_files};
 pub use identity::Identity;
 pub use inspect::scrub::{Finding, Scrub, ScrubProgress};

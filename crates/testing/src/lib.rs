@@ -6,6 +6,7 @@
 
 mod empty_db;
 mod hooked;
+mod io_fault;
 // The unit tests of the store include this file by its path, without the dependencies.
 #[cfg(not(test))]
 pub mod jwt;
@@ -16,6 +17,7 @@ mod values;
 
 pub use empty_db::{checkpoint, empty_db, empty_db_on};
 pub use hooked::{CarryOut, Hook, HookedDisk, Op};
+pub use io_fault::{Errno, FailedCall, IoFault, SpaceReturns, Stored, Then};
 pub use rng::Rng;
 pub use sim_disk::{PageReads, SimDisk, Survival};
 pub use values::{patterned, threshold_len, threshold_lens};

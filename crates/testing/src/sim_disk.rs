@@ -15,6 +15,7 @@
 //!
 //! The disk can also misbehave on demand. It can stop at a chosen operation, fail a sync and forget
 //! the pages it covered (as file systems do), or report success for a sync that did nothing.
+//! With an [`IoFault`], any call that changes or syncs a file can fail.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{Rng, memory_pool};
+use super::{FailedCall, IoFault, Rng, memory_pool};
 use store::disk::map::Memory;
 use store::disk::{Disk, FileKind, Region, read_around};
 use store::error::StoreError;
@@ -107,10 +108,29 @@ struct State {
     lie_at: Option<u64>,
     fail_at: Option<u64>,
     file_limit: Option<u64>,
+    /// A fault, and the number of operations before it.
+    fault: Option<(IoFault, u64)>,
+    failed_call: Option<FailedCall>,
     /// A path that no longer leads to what the process has open.
     displaced: Option<PathBuf>,
     deleted: Option<PathBuf>,
     rng: u64,
+}
+
+impl State {
+    /// The fault that makes the current operation fail, if there is one.
+    fn strike(
+        &mut self,
+        action: &'static str,
+        path: impl FnOnce(&Self) -> PathBuf,
+    ) -> Option<IoFault> {
+        let (fault, _) = self.fault.filter(|(_, before)| self.ops > *before)?;
+        if self.failed_call.is_some() {
+            return fault.lasts_for(action).then_some(fault);
+        }
+        self.failed_call = Some(FailedCall { action, path: path(self) });
+        Some(fault)
+    }
 }
 
 /// A simulated disk. All clones are the same disk.
@@ -175,11 +195,43 @@ impl SimDisk {
         self.state().lie_at = Some(syncs);
     }
 
-    /// The sync after the first `syncs` fails. As after a real failed `fsync`, the pages it covered
+    /// The sync after the first `syncs` fails with `EIO`. As after a real failed `fsync`, the pages it covered
     /// are marked clean although some are not on the disk, and later syncs succeed. Reads see the
     /// lost content until the file is opened by [`Disk::open`].
     pub fn fail_at(&self, syncs: u64) {
         self.state().fail_at = Some(syncs);
+    }
+
+    /// Makes the operation after the next `ops` fail, and later ones as `fault` says. A failing sync
+    /// forgets pages, as with [`SimDisk::fail_at`].
+    pub fn begin_fault(&self, fault: IoFault, ops: u64) {
+        let mut state = self.state();
+        state.fault = Some((fault, state.ops + ops));
+        state.failed_call = None;
+    }
+
+    /// Continues `fault` as if it had just struck a write.
+    pub fn fill(&self, fault: IoFault) {
+        self.begin_fault(fault, 0);
+        self.state().failed_call = Some(FailedCall { action: "pwrite", path: PathBuf::new() });
+    }
+
+    /// Ends the fault, whether it has struck or not. Returns whether there was one.
+    pub fn end_fault(&self) -> bool {
+        self.state().fault.take().is_some()
+    }
+
+    /// The first call that the latest fault has made fail.
+    #[must_use]
+    pub fn failed_call(&self) -> Option<FailedCall> {
+        self.state().failed_call.clone()
+    }
+
+    /// Whether a fault has struck, and the next write will fail too.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let state = self.state();
+        state.failed_call.is_some() && state.fault.is_some_and(|(it, _)| it.lasts_for("pwrite"))
     }
 
     /// Limits each file to `file_limit` bytes. `None`: no limit. A write beyond it writes
@@ -357,6 +409,19 @@ impl SimDisk {
         Ok(state)
     }
 
+    /// As [`SimDisk::operation`], for one that changes nothing if it fails.
+    fn atomic_operation(
+        &self,
+        what: &'static str,
+        path: &Path,
+    ) -> Result<MutexGuard<'_, State>, StoreError> {
+        let mut state = self.operation(what, path)?;
+        match state.strike(what, |_| path.to_owned()) {
+            Some(fault) => Err(StoreError::io(what, path.display().to_string())(fault.error())),
+            None => Ok(state),
+        }
+    }
+
     fn region(
         &self,
         path: &Path,
@@ -521,7 +586,7 @@ impl Disk for SimDisk {
         _: FileKind,
         reserve: u64,
     ) -> Result<Box<dyn Region>, StoreError> {
-        let mut state = self.operation("create", path)?;
+        let mut state = self.atomic_operation("create", path)?;
         if state.deleted.as_ref().is_some_and(|dir| store::disk::parent(path).starts_with(dir)) {
             let missing = io::Error::from(io::ErrorKind::NotFound);
             return Err(StoreError::io("create", path.display().to_string())(missing));
@@ -566,12 +631,16 @@ impl Disk for SimDisk {
             .collect())
     }
 
-    fn make_dir(&self, _: &Path) -> Result<(), StoreError> {
+    /// Directories exist only as the parents of files.
+    fn make_dir(&self, dir: &Path) -> Result<(), StoreError> {
+        if self.list(dir)?.is_empty() {
+            drop(self.atomic_operation("mkdir", dir)?);
+        }
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
-        let mut state = self.operation("rename", from)?;
+        let mut state = self.atomic_operation("rename", from)?;
         let Some(inode) = state.names.get(from).cloned() else {
             let missing = io::Error::from(io::ErrorKind::NotFound);
             return Err(StoreError::io("rename", from.display().to_string())(missing));
@@ -593,7 +662,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> Result<(), StoreError> {
-        let mut state = self.operation("unlink", path)?;
+        let mut state = self.atomic_operation("unlink", path)?;
         if !state.names.contains_key(path) {
             let missing = io::Error::from(io::ErrorKind::NotFound);
             return Err(StoreError::io("unlink", path.display().to_string())(missing));
@@ -605,15 +674,14 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), StoreError> {
-        let mut state = self.operation("fsync", dir)?;
+        let mut state = self.atomic_operation("fsync", dir)?;
         let number = state.syncs;
         state.syncs += 1;
         if state.lie_at == Some(number) {
             return Ok(());
         }
         if state.fail_at == Some(number) {
-            let error = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(StoreError::io("fsync", dir.display().to_string())(error));
+            return Err(StoreError::io("fsync", dir.display().to_string())(device_error()));
         }
         let pending = std::mem::take(&mut state.pending);
         let (synced, rest): (Vec<_>, Vec<_>) = pending.into_iter().partition(|op| op.touches(dir));
@@ -647,32 +715,43 @@ impl fmt::Debug for SimRegion {
     }
 }
 
+fn device_error() -> io::Error {
+    io::Error::other("the simulated device failed")
+}
+
 /// How a sync behaves.
 enum SyncMode {
     Works,
     Lies,
-    Fails(u64),
+    Fails(u64, io::Error),
 }
 
 impl SimRegion {
+    /// The current name of the file, which may have been renamed since it was opened.
+    fn current_path(&self, state: &State) -> PathBuf {
+        let named = state.names.iter().find(|(_, inode)| Arc::ptr_eq(inode, &self.inode));
+        named.map_or(&self.path, |(path, _)| path).clone()
+    }
+
     fn sync_pages(&self, first: usize, end: usize) -> Result<(), StoreError> {
         let mut state = self.disk.operation("msync", &self.path)?;
         let number = state.syncs;
         state.syncs += 1;
+        let fault = state.strike("msync", |state| self.current_path(state));
         let kind = if state.lie_at == Some(number) {
             SyncMode::Lies
-        } else if state.fail_at == Some(number) {
+        } else if fault.is_some() || state.fail_at == Some(number) {
             state.rng = state.rng.wrapping_add(1);
-            SyncMode::Fails(state.rng)
+            SyncMode::Fails(state.rng, fault.map_or_else(device_error, IoFault::error))
         } else {
             SyncMode::Works
         };
         drop(state);
         let mut content = locked(&self.inode.content);
-        let mut rng = match kind {
+        let (mut rng, error) = match kind {
             SyncMode::Lies => return Ok(()),
-            SyncMode::Fails(seed) => Some(Rng::new(seed)),
-            SyncMode::Works => None,
+            SyncMode::Fails(seed, error) => (Some(Rng::new(seed)), Some(error)),
+            SyncMode::Works => (None, None),
         };
         let reach = content.len.min((end.saturating_mul(PAGE)) as u64);
         let reach = usize::try_from(reach).expect("small");
@@ -690,13 +769,7 @@ impl SimRegion {
                 content.clean.insert(page, newest);
             }
         }
-        match rng {
-            None => Ok(()),
-            Some(_) => {
-                let error = io::Error::from(io::ErrorKind::StorageFull);
-                Err(StoreError::io("msync", &self.name)(error))
-            }
-        }
+        error.map_or(Ok(()), |error| Err(StoreError::io("msync", &self.name)(error)))
     }
 }
 
@@ -710,10 +783,14 @@ impl Region for SimRegion {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
-        let file_limit = self.disk.operation("pwrite", &self.path)?.file_limit.unwrap_or(u64::MAX);
+        let mut state = self.disk.operation("pwrite", &self.path)?;
+        let fault = state.strike("pwrite", |state| self.current_path(state));
+        let file_limit = state.file_limit.unwrap_or(u64::MAX);
+        drop(state);
         let mut content = locked(&self.inode.content);
         let file_limit = file_limit.max(content.len).min(self.memory.reserved() as u64);
         let fits = file_limit.saturating_sub(offset).min(bytes.len() as u64);
+        let fits = fault.map_or(fits, |fault| fault.stored_bytes(offset, fits));
         let (bytes, left_out) = bytes.split_at(usize::try_from(fits).expect("small"));
         if !bytes.is_empty() {
             self.memory.store(offset, bytes);
@@ -731,9 +808,9 @@ impl Region for SimRegion {
             content.pending.entry(page).or_default().push(version);
             (at, left) = (at + part.len(), rest);
         }
-        if !left_out.is_empty() {
-            let full = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(StoreError::io("pwrite", &self.name)(full));
+        if fault.is_some() || !left_out.is_empty() {
+            let error = fault.map_or(io::ErrorKind::StorageFull.into(), IoFault::error);
+            return Err(StoreError::io("pwrite", &self.name)(error));
         }
         Ok(())
     }
@@ -787,7 +864,7 @@ impl Region for SimRegion {
     }
 
     fn set_len(&self, len: u64) -> Result<(), StoreError> {
-        drop(self.disk.operation("ftruncate", &self.path)?);
+        drop(self.disk.atomic_operation("ftruncate", &self.path)?);
         let mut content = locked(&self.inode.content);
         let bytes = usize::try_from(len).expect("small");
         // A crash does not undo a truncation here. That is the harder case for the caller, because

@@ -24,6 +24,7 @@ mod commands;
 mod copies;
 mod events;
 mod faults;
+mod io_faults;
 mod issuer;
 mod keepers;
 mod managed;
@@ -56,7 +57,7 @@ use store::{
     CheckpointJob, Db, DbOptions, Disk, Identity, LogOptions, Receiver, Shrink, SpareJob,
     StoreError, SyncJob, Tree, Unthrottled,
 };
-use testing::{Rng, SimDisk};
+use testing::{Rng, SimDisk, SpaceReturns};
 use wire::{Address, WireError};
 
 pub(crate) use archive::ArchivePlan;
@@ -106,6 +107,8 @@ pub(crate) struct Plan {
     pub(crate) lies: Option<Lie>,
     /// Some syncs fail.
     pub(crate) failing_syncs: bool,
+    /// Any call that changes or syncs a file may fail, and disks stay full for a while.
+    pub(crate) io_faults: bool,
     /// Nodes stay down for seconds, so that the log they need is gone.
     pub(crate) long_downs: bool,
     /// From this time until the faults end, one voter stays down.
@@ -193,6 +196,7 @@ impl Plan {
             batch_bytes: if tiny { 600 } else { 64 << 10 },
             lies: None,
             failing_syncs: rng.below(3) == 0,
+            io_faults: false,
             long_downs: tiny,
             absent_from_us: None,
             rot: rng.below(2) == 0,
@@ -228,6 +232,7 @@ impl Plan {
         }
         plan.revocations = rng.below(2) == 0;
         plan.absent_from_us = plan.draw_absence(&mut rng);
+        plan.io_faults = rng.below(2) == 0;
         plan
     }
 }
@@ -317,6 +322,7 @@ pub(crate) struct Report {
     pub(crate) reads_in_deletions: u64,
     /// Nodes that started from a checkpoint with a deferred deletion.
     pub(crate) restarts_in_deletions: u64,
+    pub(crate) io_faults: io_faults::IoFaultReport,
     pub(crate) minority: minority::MinorityReport,
     pub(crate) copies: copies::CopyReport,
     pub(crate) managed: managed::ManagedReport,
@@ -327,6 +333,7 @@ pub(crate) struct Report {
 impl Report {
     /// Adds what another run did.
     pub(crate) fn add(&mut self, other: &Self) {
+        self.io_faults.add(&other.io_faults);
         self.minority.add(&other.minority);
         self.copies.add(&other.copies);
         self.managed.add(&other.managed);
@@ -434,6 +441,8 @@ enum Happening {
     Upgrade,
     StepDown,
     Fault,
+    IoFault,
+    EndIoFault { disk: SimDisk },
     Absence,
     Diverge { node: usize },
     SetBack,
@@ -697,6 +706,9 @@ impl Sim {
         if sim.plan.transfers {
             sim.later(1_500_000, Happening::StepDown);
         }
+        if sim.plan.io_faults {
+            sim.later(1_000_000, Happening::IoFault);
+        }
         if sim.plan.set_backs {
             sim.later(2_000_000, Happening::SetBack);
         }
@@ -847,6 +859,10 @@ impl Sim {
                 if !self.lives(node, lifetime) {
                     return Ok(());
                 }
+                if self.nodes[node].disk.is_failing() && self.rng.below(8) > 0 {
+                    self.later(100_000, Happening::Checkpoint { node, lifetime, job });
+                    return Ok(());
+                }
                 if self.plan.lies == Some(Lie::Database) && self.chaos {
                     self.lie(node);
                 } else if self.chaos && self.rng.below(1000) < self.plan.faults.biased {
@@ -854,7 +870,7 @@ impl Sim {
                     self.nodes[node].disk.stop_after(ops);
                 }
                 self.report.checkpoints += 1;
-                match job.run() {
+                match job.run_at(&SpaceReturns(&self.nodes[node].disk)) {
                     Ok(done) => self.event(node, Event::Checkpointed(Box::new(done))),
                     Err(error) => self.failed(node, &error),
                 }
@@ -933,6 +949,14 @@ impl Sim {
             Happening::SetBack => self.set_back(),
             Happening::Return { node } => self.come_back(node),
             Happening::Fault => self.fault(),
+            Happening::IoFault => {
+                self.begin_io_fault();
+                Ok(())
+            }
+            Happening::EndIoFault { disk } => {
+                self.end_io_fault(&disk);
+                Ok(())
+            }
             Happening::Absence => self.begin_absence(),
             Happening::Task(wakeup) => self.resume_task(wakeup),
             Happening::Crash { node, lifetime } => {

@@ -1,11 +1,18 @@
 //! A node whose disk is full goes on, and lets others lead.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
-use engine::Channel;
+use std::path::Path;
 
-use super::scripted::{Files, Flight, Lab};
+use engine::{Channel, Event, Refusal, Unavailable};
+use store::{Disk as _, StoreError};
+use testing::{Errno, IoFault, Stored, Then};
+
+use super::scripted::{Files, Flight, Lab, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
+/// A full copy-on-write file system.
+const FULL: IoFault =
+    IoFault { errno: Errno::NoSpace, stored: Stored::Nothing, then: Then::WritesFail };
 
 fn set_full(lab: &mut Lab, id: u64, is_full: bool) {
     lab.nodes.get_mut(&id).unwrap().core.set_full(is_full);
@@ -74,20 +81,20 @@ fn writes_wait_for_room_in_the_log() {
     let value = "x".repeat(3000);
     let mut puts = vec![lab.put(1, "k", &value)];
     while lab.is_written(*puts.last().unwrap()) {
-        assert!(!lab.nodes[&1].core.log_waits_for_space());
+        assert!(!lab.nodes[&1].core.waits_for_space());
         puts.push(lab.put(1, "k", &value));
         assert!(puts.len() < 50, "a segment has room for four");
     }
-    assert!(puts.len() > 2 && lab.nodes[&1].core.log_waits_for_space());
+    assert!(puts.len() > 2 && lab.nodes[&1].core.waits_for_space());
     assert_eq!(lab.nodes[&1].count.spares, 1, "it does not ask for a spare segment at each write");
     let waiting = *puts.last().unwrap();
     lab.tick(1, 60);
-    assert!(!lab.is_written(waiting) && lab.nodes[&1].core.log_waits_for_space());
+    assert!(!lab.is_written(waiting) && lab.nodes[&1].core.waits_for_space());
     disk.limit(None);
     lab.tick(1, 1);
     assert!(!lab.is_written(waiting), "it does not try all the time");
     lab.tick(1, 45);
-    assert!(lab.is_written(waiting) && !lab.nodes[&1].core.log_waits_for_space());
+    assert!(lab.is_written(waiting) && !lab.nodes[&1].core.waits_for_space());
     lab.tick(1, 200);
     lab.put(1, "k", "v");
     assert_eq!(lab.nodes[&1].count.spares, 1, "too soon after it found no room");
@@ -127,4 +134,52 @@ fn a_full_disk_keeps_no_entries_for_others() {
     lab.write_much(1, &ALL);
     lead_on(&mut lab, true, 45);
     assert!(first(&lab) > kept);
+}
+
+#[test]
+fn a_leader_that_cannot_write_its_entries_still_transfers_leadership() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.nodes[&1].disk.fill(FULL);
+    let put = lab.put(1, "color", "blue");
+    set_full(&mut lab, 1, true);
+    lab.go_on(&ALL, 8);
+    let leader = [2, 3].into_iter().find(|id| lab.leads(*id)).expect("another node leads");
+    assert_eq!(lab.get(leader, "color").as_deref(), Some("blue"));
+    assert_eq!(lab.answers.get(&put), None, "a rejection would make the client repeat the write");
+    lab.nodes[&1].disk.end_fault();
+    lab.go_on(&ALL, 45);
+    assert!(lab.is_written(put));
+}
+
+#[test]
+fn a_leader_stays_and_serves_reads_if_no_disk_can_be_written() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    for id in ALL {
+        lab.nodes[&id].disk.fill(FULL);
+        set_full(&mut lab, id, true);
+    }
+    let put = lab.put(1, "color", "blue");
+    lab.go_on(&ALL, 200);
+    assert!(must_lead(&lab, 1) && !lab.is_written(put));
+    for id in ALL {
+        lab.event(id, Event::Read(vec![900 + id]));
+        lab.deliver(&ALL);
+        assert_eq!(lab.answers.get(&(900 + id)), Some(&engine::Answer::Readable), "node {id}");
+    }
+}
+
+/// Without its marker, the copy could start again and vote.
+#[test]
+fn a_refused_copy_exits_only_once_its_marker_is_written() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    let node = lab.nodes.get_mut(&3).unwrap();
+    let disk = node.disk.clone();
+    disk.fill(FULL);
+    assert!(node.core.refused(Refusal { address: url(3), confirmed_in: None }).unwrap());
+    lab.tick(3, 200);
+    assert_eq!(lab.nodes[&3].core.unavailable(), Some(Unavailable::Removed));
+    disk.end_fault();
+    let error = (0..50).find_map(|_| lab.try_event(3, Event::Tick).err());
+    assert!(matches!(error, Some(StoreError::Duplicate { .. })), "{error:?}");
+    assert!(disk.exists(Path::new("/db.mmapd.duplicate")).unwrap());
 }

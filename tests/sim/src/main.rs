@@ -20,6 +20,7 @@ mod full_disk;
 mod handovers;
 mod held_upgrade;
 mod idle;
+mod io_errors;
 mod last_resort;
 mod layouts;
 mod learners;

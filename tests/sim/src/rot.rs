@@ -12,7 +12,7 @@ use super::scripted::{Files, Lab, db_path};
 const ALL: [u64; 3] = [1, 2, 3];
 
 /// One pass of the scrubber, with all that the node does about what it finds.
-fn scrub(lab: &mut Lab, id: u64) -> Vec<Finding> {
+pub(crate) fn scrub(lab: &mut Lab, id: u64) -> Vec<Finding> {
     lab.event(id, Event::ScrubWanted);
     let mut scrub = lab.nodes.get_mut(&id).unwrap().scrub.take().expect("it was wanted");
     let mut findings = Vec::new();

@@ -19,7 +19,7 @@ use store::{
     CheckpointJob, DbOptions, Disk, Identity, LogOptions, PinnedCheckpoint, Receiver, Scrub,
     Shrink, StoreError, SyncJob, Unthrottled,
 };
-use testing::{SimDisk, Survival};
+use testing::{SimDisk, SpaceReturns, Survival};
 use wire::{Address, Content, Maintenance, Packet};
 
 /// More consecutive steps than any backlog needs.
@@ -116,6 +116,8 @@ pub(crate) struct Lab {
     /// Snapshot transfers that a cut or a crash interrupted: sender and receiver. A real transfer
     /// ends with an error or a timeout, so the sender gets the failure at its next tick.
     broken_transfers: BTreeSet<(u64, u64)>,
+    /// If set, an I/O error ends only the node's process, and is recorded here.
+    pub(crate) exits: Option<Vec<StoreError>>,
     pub(crate) waiters: u64,
     pub(crate) starts: u64,
     pub(crate) now_us: u64,
@@ -195,7 +197,7 @@ impl Lab {
         Self::tuned(founders, files, rules, |_| ())
     }
 
-    fn tuned(
+    pub(crate) fn tuned(
         founders: u64,
         files: impl Fn(u64) -> Files,
         rules: impl Fn(u64) -> Rules,
@@ -223,6 +225,7 @@ impl Lab {
             answers: BTreeMap::new(),
             senders: BTreeMap::new(),
             broken_transfers: BTreeSet::new(),
+            exits: None,
             waiters: 0,
             starts: 0,
             now_us: 1_000_000,
@@ -259,9 +262,13 @@ impl Lab {
     }
 
     pub(crate) fn start(&mut self, id: u64) {
+        self.try_start(id).expect("it starts");
+    }
+
+    pub(crate) fn try_start(&mut self, id: u64) -> Result<(), StoreError> {
         self.starts += 1;
+        let core = self.try_open(id, self.down.get(&id).expect("it is down"))?;
         let disk = self.down.remove(&id).expect("it is down");
-        let core = self.open(id, &disk);
         let (job, defrag, checkpoint, scrub) = (None, None, None, None);
         let (slow, count) = (false, Count::default());
         let node = Node {
@@ -277,11 +284,16 @@ impl Lab {
         };
         self.nodes.insert(id, node);
         self.event(id, Event::Tick);
+        Ok(())
     }
 
     /// The node as it is before anything happens to it.
     pub(crate) fn open(&self, id: u64, disk: &SimDisk) -> Core<u64> {
-        let (parts, _) = open(Arc::new(disk.clone()), self.open_options(id)).expect("it starts");
+        self.try_open(id, disk).expect("it starts")
+    }
+
+    fn try_open(&self, id: u64, disk: &SimDisk) -> Result<Core<u64>, StoreError> {
+        let (parts, _) = open(Arc::new(disk.clone()), self.open_options(id))?;
         let tiny = self.files[&id] == Files::Tiny;
         let mut options = CoreOptions {
             batch_bytes: 64 << 10,
@@ -315,13 +327,19 @@ impl Lab {
         if self.holds_upgrade.contains(&id) {
             core.hold_upgrade(state::PREVIOUS_RULES);
         }
-        core
+        Ok(core)
     }
 
     /// A power loss; what was synced stays.
     pub(crate) fn crash(&mut self, id: u64) {
+        self.kill(id);
+        self.down.insert(id, self.down[&id].image(Survival::None));
+    }
+
+    /// The end of a process. The page cache stays.
+    pub(crate) fn kill(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("it runs");
-        self.down.insert(id, node.disk.image(Survival::None));
+        self.down.insert(id, node.disk);
         let unanswered = self.senders.extract_if(.., |_, (_, receiver)| *receiver == id);
         self.broken_transfers.extend(unanswered.map(|(_, ends)| ends));
         self.broken_transfers.retain(|(sender, _)| *sender != id);
@@ -347,7 +365,16 @@ impl Lab {
     }
 
     pub(crate) fn event(&mut self, id: u64, event: Event<u64>) {
-        self.try_event(id, event).unwrap_or_else(|error| panic!("node {id} stopped: {error}"));
+        self.try_event(id, event).unwrap_or_else(|error| self.exit(id, error));
+    }
+
+    /// Handles a node's fatal error.
+    pub(crate) fn exit(&mut self, id: u64, error: StoreError) {
+        match &mut self.exits {
+            Some(exits) if matches!(error, StoreError::Io { .. }) => exits.push(error),
+            Some(_) | None => panic!("node {id} stopped: {error}"),
+        }
+        self.kill(id);
     }
 
     /// Lets something happen at a node, with all that its disk does because of it.
@@ -381,7 +408,10 @@ impl Lab {
             }
             match work.checkpoint.take() {
                 Some(job) if self.holds_checkpoints => node.checkpoint = Some(job),
-                Some(job) => events.push_back(Event::Checkpointed(Box::new(job.run()?))),
+                Some(job) => {
+                    let done = job.run_at(&SpaceReturns(&node.disk))?;
+                    events.push_back(Event::Checkpointed(Box::new(done)));
+                }
                 None => {}
             }
             node.page_jobs.append(&mut work.page_jobs);
@@ -468,17 +498,20 @@ impl Lab {
     pub(crate) fn arrive(&mut self, flight: Flight) {
         match flight {
             Flight::Packet { to, bytes, .. } => {
-                let arrived = self.try_packet(to, &bytes);
-                arrived.unwrap_or_else(|error| panic!("node {to} stopped: {error}"));
+                self.try_packet(to, &bytes).unwrap_or_else(|error| self.exit(to, error));
             }
             Flight::Snapshot { from, cluster, transfer } => {
-                let to = transfer.to.0;
-                if self.nodes.contains_key(&to) && self.clusters[&to] == cluster {
-                    let SnapshotTransfer { term, meta, pinned, .. } = *transfer;
-                    let arrived = self.receive(from, to, term, meta, &pinned);
-                    self.event(to, Event::SnapshotArrived(arrived));
-                } else {
-                    self.event(from, Event::SnapshotSent(transfer.to, None));
+                let SnapshotTransfer { to: NodeId(to), term, meta, pinned } = *transfer;
+                // A real node keeps the file of a snapshot locked until the core has responded.
+                let is_locked = self.exits.is_some() && self.senders.values().any(|it| it.1 == to);
+                let can_receive =
+                    self.nodes.contains_key(&to) && self.clusters[&to] == cluster && !is_locked;
+                match can_receive.then(|| self.try_receive(from, to, term, meta, &pinned)) {
+                    Some(Ok(arrived)) => self.event(to, Event::SnapshotArrived(arrived)),
+                    Some(Err(StoreError::Io { .. })) | None => {
+                        self.event(from, Event::SnapshotSent(NodeId(to), None));
+                    }
+                    Some(Err(error)) => panic!("node {to} rejects a snapshot: {error}"),
                 }
             }
             Flight::Sent { from, to, installed } => {
@@ -496,20 +529,30 @@ impl Lab {
         meta: SnapshotMeta,
         pinned: &PinnedCheckpoint,
     ) -> Arrived<u64> {
+        self.try_receive(from, to, term, meta, pinned).unwrap()
+    }
+
+    fn try_receive(
+        &mut self,
+        from: u64,
+        to: u64,
+        term: Term,
+        meta: SnapshotMeta,
+        pinned: &PinnedCheckpoint,
+    ) -> Result<Arrived<u64>, StoreError> {
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[&to].disk.clone());
         let path = store::db::unfinished(&db_path());
-        drop(disk.remove(&path));
         let identity = Identity { cluster: self.clusters[&to], node: NodeId(to), incarnation: 1 };
-        let mut receiver = Receiver::create(disk, &path, identity, 32 << 20).unwrap();
+        let mut receiver = Receiver::create(disk, &path, identity, 32 << 20)?;
         let mut place = 0;
-        while let Some(chunk) = pinned.chunk(place).unwrap() {
-            receiver.push(&chunk).unwrap();
+        while let Some(chunk) = pinned.chunk(place)? {
+            receiver.push(&chunk)?;
             place += 1;
         }
-        let chain = receiver.finish().unwrap().chain;
+        let chain = receiver.finish()?.chain;
         self.waiters += 1;
         self.senders.insert(self.waiters, (from, to));
-        Arrived { waiter: self.waiters, from: NodeId(from), term, meta, chain, path }
+        Ok(Arrived { waiter: self.waiters, from: NodeId(from), term, meta, chain, path })
     }
 
     /// Delivers what goes between these, until nothing does or `enough`.

@@ -85,6 +85,7 @@ fn no_seed_loses_an_acknowledged_write() {
     }
     managed.assert_exercised();
     total.copies.assert_exercised();
+    total.io_faults.assert_exercised(seeds);
     total.minority.assert_exercised(seeds);
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
@@ -123,7 +124,7 @@ fn hostile(seed: u64) -> Plan {
     plan.faults.biased = 200;
     plan.faults.every_us = 200_000;
     (plan.long_downs, plan.absent_from_us) = (false, None);
-    (plan.rot, plan.set_backs) = (false, false);
+    (plan.rot, plan.set_backs, plan.io_faults) = (false, false, false);
     (plan.members, plan.wipes, plan.transfers) = (false, false, false);
     (plan.managed, plan.copies) = (false, false);
     plan.chaos_us = 10_000_000;
@@ -196,6 +197,7 @@ const BUGS: &[&str] = &[
     "copy_unnoticed",
     "deletion_hides_newer_keys",
     "deletion_lost_at_restart",
+    "failed_batch_dropped",
     "forget_vote",
     "index_only_up_to_date",
     "joined_key_replaced",
@@ -241,6 +243,7 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
     let mut plan = hostile(seed);
     match bug {
         "ack_before_sync" | "forget_vote" => {}
+        "failed_batch_dropped" => plan.io_faults = true,
         "ack_damaged" | "vote_in_amnesia" => plan.rot = true,
         // Leaders that are cut off and go on, with clients on both sides, and few other faults.
         "index_only_up_to_date" | "read_without_round" => {

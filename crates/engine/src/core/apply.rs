@@ -145,7 +145,7 @@ impl<W> Core<W> {
     /// Is there an entry that can be applied now?
     pub(super) fn can_apply(&self) -> bool {
         self.applied < self.commit
-            && !self.health.stateless
+            && self.has_usable_database()
             && !self.page_reads.is_waiting(self.applied.next())
             && !self.is_ahead_of_the_disk()
             && self.damaged_ahead() != Some(self.applied.next())

@@ -100,7 +100,7 @@ impl<W> Core<W> {
     /// log.
     pub(super) fn release_unwritten(&mut self, first: Index, actions: &mut Actions<W>) {
         while let Some(gone) =
-            self.proposals.pop_back_if(|it| !it.is_written && it.id.index >= first)
+            self.proposals.pop_back_if(|it| !it.is_exposed && it.id.index >= first)
         {
             actions.answers.push((
                 gone.waiter,

@@ -9,6 +9,7 @@
 //!   corrupt one.
 
 use super::Core;
+use super::full_disk::Work;
 use super::repair::bad_database;
 use crate::messages::Actions;
 use raft::types::Index;
@@ -63,25 +64,20 @@ impl<W> Core<W> {
         self.rebuild_database(bad_database("page", why), actions)
     }
 
-    /// Writes the entries again that are corrupt on the disk and intact in memory. They are marked
-    /// as corrupt and repaired in one step, so that a leader does not step down because of them.
+    /// Writes the entries again that are corrupt on the disk and intact in memory. They are not marked
+    /// as corrupt, so that a leader does not step down because of them.
     pub(super) fn rewrite_damaged_entries(
         &mut self,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        if self.health.rewrite.is_empty() || self.syncing || self.log.has_staged() {
+        if self.health.rewrite.is_empty() || !self.may_repair_log() {
             return Ok(());
         }
-        let mut copies = Vec::new();
-        for index in std::mem::take(&mut self.health.rewrite) {
-            if let Some((frames, _)) = self.reader.frames(index, index, usize::MAX) {
-                for frame in frames {
-                    copies.extend_from_slice(&frame);
-                }
-                self.log.mark_damaged(index, index);
-            }
+        let rewritten = self.log.rewrite(&self.health.rewrite);
+        if let Some(count) = self.attempted(Work::Repair, rewritten)? {
+            self.health.rewrite.clear();
+            actions.measured.repaired += count;
         }
-        actions.measured.repaired += self.log.repair(&copies)?;
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ use super::defrag_job::{
 use crate::messages::{Actions, Answer, Garbage};
 use raft::types::Index;
 use store::db::discard;
-use store::{Db, StoreError};
+use store::{Db, StoreError, unless_full};
 
 /// Entries that one step applies to the copy. If the step has applied many entries to the database,
 /// it applies twice as many to the copy instead.
@@ -189,12 +189,16 @@ impl<W> Core<W> {
         let Defrag { waiter, since_us, path, .. } = defrag;
         if let Some(why) = refusal {
             actions.garbage.push(Garbage::Db(copy));
-            discard(&*self.disk, &path)?;
+            unless_full(discard(&*self.disk, &path))?;
             answer(waiter, Err(why), actions);
             return Ok(());
         }
         let before_bytes = self.db.size_bytes();
-        let old = self.db.adopt(*copy)?;
+        let Some(old) = unless_full(self.db.adopt(*copy))? else {
+            unless_full(discard(&*self.disk, &path))?;
+            answer(waiter, Err(DefragError::NoSpace), actions);
+            return Ok(());
+        };
         actions.garbage.push(Garbage::Db(Box::new(old)));
         actions.measured.defrag_us = Some(self.now.mono_us.saturating_sub(since_us));
         let defragmented = Defragmented {

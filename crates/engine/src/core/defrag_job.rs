@@ -13,7 +13,7 @@ use state::{Limits, Request};
 use store::db::defrag::DefragCopy;
 use store::db::discard;
 use store::disk::throttle::{Background, Throttle};
-use store::{Db, Disk, Entry, LogReader, Snapshot, StoreError, is_no_space};
+use store::{Db, Disk, Entry, LogReader, Snapshot, StoreError, is_no_space, unless_full};
 
 /// Entries that one step applies. The limit keeps heartbeats flowing while a restarted node replays
 /// its log.
@@ -118,7 +118,7 @@ impl DefragJob {
     /// Fatal errors of the store. A full disk is not fatal.
     pub fn run(self, throttle: &dyn Throttle) -> Result<DefragDone, StoreError> {
         let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
-        let copy = match self.copy(&Background(throttle)) {
+        let copy = match self.copy(&Background(throttle)).map_err(StoreError::of_draft) {
             Ok(Some(copy)) => Ok(Box::new(copy)),
             Ok(None) => Err(DefragError::Superseded),
             Err(StoreError::Ended) => Err(DefragError::Ended),
@@ -130,7 +130,7 @@ impl DefragJob {
             Err(error) => return Err(error),
         };
         if copy.is_err() {
-            discard(&*disk, &path)?;
+            unless_full(discard(&*disk, &path))?;
         }
         Ok(DefragDone { copy })
     }

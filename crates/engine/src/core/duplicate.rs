@@ -12,7 +12,7 @@ use crate::data_dir::Marker;
 use crate::processes::{MemberRecord, Process, Refusal};
 use raft::types::NodeId;
 use store::disk::beside;
-use store::disk::marker::{read_marker, write_marker};
+use store::disk::marker::read_marker;
 use store::{Disk, StoreError};
 
 /// The suffix of the marker file. It contains the incarnation, and the address of the original.
@@ -58,7 +58,7 @@ impl<W> Core<W> {
             return Ok(false);
         }
         let content = [&self.us.incarnation.to_le_bytes(), address.as_bytes()].concat();
-        write_marker(&*self.disk, &self.db.beside(MARKER), &content)?;
+        self.save_marker(Marker::Duplicate, content)?;
         self.begin_ending(Cause::Duplicate { address });
         Ok(true)
     }

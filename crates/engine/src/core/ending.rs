@@ -35,7 +35,7 @@ impl<W> Core<W> {
     /// are answered.
     ///
     /// # Errors
-    /// The cause, when the time is over.
+    /// The cause, when the time is over and the marker files are written.
     pub(super) fn filter_while_ending(
         &mut self,
         event: Event<W>,
@@ -49,13 +49,13 @@ impl<W> Core<W> {
             return Ok(Some(event));
         }
         self.ticks += 1;
-        if self.ticks >= *ends_at {
+        if self.ticks >= *ends_at && !self.has_unwritten_markers() {
             return Err(match cause.clone() {
                 Cause::Replaced { first, last } => StoreError::Replaced { first, last },
                 Cause::Duplicate { address } => self.duplicate_error(address),
             });
         }
-        if (ends_at - self.ticks).is_multiple_of(REPEAT_TICKS) {
+        if ends_at.abs_diff(self.ticks).is_multiple_of(REPEAT_TICKS) {
             self.report_replaced(actions);
         }
         Ok(None)

@@ -1,13 +1,12 @@
-//! Checkpoints, and sending and installing snapshots.
+//! Starts checkpoints, and sends them as snapshots.
 
 use super::Core;
 use super::checkpoints::Usage;
 use crate::archive_log::ArchiveLog;
-use crate::messages::{Actions, Answer, Arrived, Garbage, SnapshotTransfer};
-use crate::write::WriteError;
+use crate::messages::{Actions, SnapshotTransfer};
 use raft::message::{Input, SnapshotMeta};
 use raft::types::{Index, NodeId};
-use store::{Frozen, PendingInstall, PinnedCheckpoint, StoreError};
+use store::{Frozen, PinnedCheckpoint, StoreError};
 
 impl<W> Core<W> {
     /// Would [`Core::checkpoint_when_due`] begin a checkpoint now?
@@ -15,7 +14,7 @@ impl<W> Core<W> {
         self.checkpoints.is_due(Usage::from(&self.db), self.ticks, self.ticks - self.wrote_at_tick)
             && !self.is_swapping()
             && self.arrived.is_none()
-            && !self.health.stateless
+            && self.has_usable_database()
     }
 
     pub(super) fn checkpoint_when_due(
@@ -76,98 +75,5 @@ impl<W> Core<W> {
         self.transfers.ends_with(to, meta.last.index);
         actions.snapshots.push(SnapshotTransfer { to, term: self.raft.term(), meta, pinned });
         Ok(())
-    }
-
-    /// Installs a received snapshot as soon as no job is running, because log and database change
-    /// together. If the process crashes in between, the next start completes the installation.
-    pub(super) fn install_arrived(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.syncing || self.checkpoints.is_running() || self.log.has_staged() {
-            return Ok(());
-        }
-        let Some(arrived) = self.arrived.take() else { return Ok(()) };
-        let Arrived { waiter, from, term, meta, chain, path } = arrived;
-        if self.check_displaced() {
-            actions.answers.push((waiter, Answer::Installed(None)));
-            return Ok(());
-        }
-        if self.health.stateless && meta.last.index <= self.raft.commit() {
-            return self.restore_state(Arrived { waiter, from, term, meta, chain, path }, actions);
-        }
-        if from == self.us.node {
-            // This node salvaged the database itself, but has received a snapshot meanwhile.
-            self.disk.remove(&path)?;
-            actions.answers.push((waiter, Answer::Installed(None)));
-            return Ok(());
-        }
-        self.effects().install = None;
-        let input = Input::SnapshotReceived { from, term, meta: meta.clone() };
-        self.step_raft(input, actions)?;
-        let Some(Some(meta)) = self.effects().install.take() else {
-            self.disk.remove(&path)?;
-            actions.answers.push((waiter, Answer::Installed(None)));
-            return Ok(());
-        };
-        self.log.begin_install(PendingInstall { last: meta.last, chain })?;
-        actions.garbage.push(Garbage::Db(Box::new(self.db.install(&path)?)));
-        if self.reader.term_at(meta.last.index) != Some(meta.last.term) {
-            self.log.reset(meta.last, chain)?;
-        }
-        self.log.end_install()?;
-        self.forget_uncommitted_start_time();
-        self.applied = meta.last.index;
-        self.health.stateless = false;
-        self.commit = self.commit.max(self.applied);
-        self.time_ms = self.time_ms.max(self.db.state().time_ms);
-        self.clock.hear(self.time_ms);
-        self.note_members()?;
-        actions.measured.installed = true;
-        self.answer_skipped(meta.last.index, actions);
-        actions.answers.push((waiter, Answer::Installed(Some(meta.last))));
-        self.step_raft(Input::SnapshotInstalled { meta }, actions)
-    }
-
-    /// Installs a snapshot in place of a lost database. The log is already past the snapshot and
-    /// continues from there, so the protocol has nothing to decide.
-    fn restore_state(
-        &mut self,
-        arrived: Arrived<W>,
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
-        let Arrived { waiter, meta, chain, path, .. } = arrived;
-        let last = meta.last;
-        if self.reader.term_at(last.index) != Some(last.term) {
-            // The snapshot ends before the first entry of the log. The next one will be newer.
-            self.disk.remove(&path)?;
-            actions.answers.push((waiter, Answer::Installed(None)));
-            return Ok(());
-        }
-        self.log.begin_install(PendingInstall { last, chain })?;
-        actions.garbage.push(Garbage::Db(Box::new(self.db.install(&path)?)));
-        self.log.end_install()?;
-        self.health.stateless = false;
-        self.applied = last.index;
-        self.time_ms = self.time_ms.max(self.db.state().time_ms);
-        self.clock.hear(self.time_ms);
-        self.note_members()?;
-        actions.measured.installed = true;
-        self.answer_skipped(last.index, actions);
-        actions.answers.push((waiter, Answer::Installed(Some(last))));
-        self.step_raft(Input::StateRestored { meta }, actions)?;
-        self.report_health(actions)?; // damaged entries that the snapshot covers no longer matter
-        if last.index > self.raft.applied() {
-            self.step_raft(Input::Applied { index: last.index }, actions)?;
-        }
-        Ok(())
-    }
-
-    /// Answers the proposals that wait for entries covered by a snapshot. It is unknown whether the
-    /// snapshot contains them.
-    fn answer_skipped(&mut self, last: Index, actions: &mut Actions<W>) {
-        while self.proposals.front().is_some_and(|first| first.id.index <= last) {
-            let jumped = self.proposals.pop_front().expect("just seen");
-            actions
-                .answers
-                .push((jumped.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! log also keeps, each within its limits, what members, snapshot receivers and continuous backups lack.
 
 use super::Core;
+use super::full_disk::Work;
 use crate::messages::{Actions, Garbage};
 use raft::message::Input;
 use raft::types::Index;
@@ -54,10 +55,16 @@ impl<W> Core<W> {
         self.log.free_bytes().is_none_or(|free| self.log.size_bytes() <= free / 2)
     }
 
+    pub(super) fn can_remove_segment(&self) -> bool {
+        self.log.has_obsolete() && self.may_try(Work::Removal)
+    }
+
     /// Removes the file of one dropped segment, because each removal waits for a sync.
     pub(super) fn remove_segment(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if let Some(map) = self.log.remove_obsolete()? {
-            actions.garbage.push(Garbage::Segment(map));
+        if self.can_remove_segment() {
+            let removed = self.log.remove_obsolete();
+            let map = self.attempted(Work::Removal, removed)?.flatten();
+            actions.garbage.extend(map.map(Garbage::Segment));
         }
         Ok(())
     }

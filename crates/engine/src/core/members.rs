@@ -16,7 +16,7 @@ use crate::messages::{Actions, Answer};
 use raft::message::{Input, Message};
 use raft::types::{Index, LogId, Membership, NodeId, Rules};
 use state::{View, rules};
-use store::StoreError;
+use store::{StoreError, unless_full};
 use wire::{Content, Maintenance, Packet};
 
 /// Ticks between two attempts to record the known incarnations while others are still unknown.
@@ -143,7 +143,7 @@ impl<W> Core<W> {
     /// longer contain the configuration entry.
     pub(super) fn note_members(&mut self) -> Result<(), StoreError> {
         let state = self.db.state();
-        self.log.note_members(state.applied, &state.membership)
+        unless_full(self.log.note_members(state.applied, &state.membership)).map(drop)
     }
 
     /// Records the sender's incarnation and returns whether to process the packet.

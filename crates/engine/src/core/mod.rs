@@ -45,6 +45,7 @@ mod events;
 mod files;
 mod full_disk;
 mod handover;
+mod installation;
 mod learners;
 mod log_retention;
 mod members;
@@ -91,7 +92,7 @@ use raft::message::{
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules};
 use state::{Limits, Sweep};
 use store::log::frame::Verified;
-use store::{Db, Disk, Log, LogReader, Published, StoreError};
+use store::{Db, Disk, Log, LogReader, Published, StoreError, unless_full};
 use telemetry::logs::target::RAFT;
 use wire::Address;
 
@@ -144,8 +145,8 @@ struct Proposal<W> {
     id: LogId,
     waiter: W,
     since_us: u64,
-    /// Its entry is in the log's files, so other nodes may have it.
-    is_written: bool,
+    /// Its entry may be in the log's files or on other nodes, so a later leader may commit it.
+    is_exposed: bool,
 }
 
 /// The state machine of a node, see the module.
@@ -203,6 +204,8 @@ pub struct Core<W> {
     readable: Vec<(Index, W)>,
     /// A received snapshot, which is installed when no job is running.
     arrived: Option<Arrived<W>>,
+    /// Raft has accepted `arrived`, and waits for its installation.
+    is_installing: bool,
     /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
     disk_space: full_disk::DiskSpace,
@@ -306,6 +309,7 @@ impl<W> Core<W> {
             next_read: 0,
             readable: Vec::new(),
             arrived: None,
+            is_installing: false,
             time_ms,
         }
     }
@@ -429,9 +433,7 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::SnapshotArrived(arrived) => {
-                if let Some(older) = self.arrived.replace(arrived) {
-                    actions.answers.push((older.waiter, Answer::Installed(None)));
-                }
+                self.snapshot_arrived(arrived, actions);
                 Ok(())
             }
             Event::SnapshotSent(to, installed) => self.snapshot_sent(to, installed, actions),
@@ -525,6 +527,7 @@ impl<W> Core<W> {
     /// As [`Core::step`].
     pub fn begin_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.repair(actions)?;
+        self.write_markers()?;
         self.install_arrived(actions)?;
         self.write(actions)?;
         self.send_entries(actions);
@@ -550,7 +553,7 @@ impl<W> Core<W> {
         self.send_entries(actions);
         self.repair(actions)?;
         actions.again = self.can_apply()
-            || self.log.has_obsolete()
+            || self.can_remove_segment()
             || (self.can_swap() && !self.checkpoints.is_running());
         Ok(())
     }
@@ -565,7 +568,7 @@ impl<W> Core<W> {
             && is_cheap
             && !self.is_swapping()
             && !self.is_checkpoint_due()
-            && !self.log.has_obsolete()
+            && !self.can_remove_segment()
     }
 
     /// Does this node lead while a sync is running? Then new commands wait for the next batch.
@@ -645,7 +648,7 @@ impl<W> Core<W> {
         let since_us = self.now.mono_us;
         for (index, waiter) in (first.index.0..).zip(waiters) {
             let id = LogId { term: first.term, index: Index(index) };
-            self.proposals.push_back(Proposal { id, waiter, since_us, is_written: false });
+            self.proposals.push_back(Proposal { id, waiter, since_us, is_exposed: false });
         }
     }
 
@@ -852,13 +855,14 @@ impl<W> Core<W> {
         self.step_raft_with(Input::Receive(envelope), &frames, (EntryKind::Noop, &[]), actions)
     }
 
-    /// Records a clean shutdown. Call it last, when no job is running.
+    /// Records a clean shutdown. Call it last, when no job is running. If the disk is too full for
+    /// that, the next start recovers as after a crash.
     pub fn stop(&mut self) -> Result<(), StoreError> {
         if self.log.has_staged() {
-            return Ok(()); // the disk is full; it was never acknowledged
+            return Ok(()); // none of it was acknowledged
         }
         self.log.set_commit(self.commit);
-        self.log.mark_clean()
+        unless_full(self.log.mark_clean()).map(drop)
     }
 
     /// Is no job running? Only then may [`Core::stop`] be called.

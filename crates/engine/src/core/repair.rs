@@ -21,13 +21,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
+use super::full_disk::Work;
 use crate::messages::Channel;
 use crate::messages::{APPLY_LAG_MAX, Actions, Outgoing};
 use api::findings::Alarm;
 use raft::message::{Input, NodeHealth};
 use raft::types::{EntryKind, Index, NodeId};
-use store::StoreError;
 use store::log::frame;
+use store::{StoreError, unless_full};
 use wire::Maintenance;
 
 /// Ticks between two requests for frames.
@@ -49,6 +50,8 @@ pub(super) struct Health {
     pub(super) stateless: bool,
     /// The database is being rebuilt. Readers wait until it has applied this entry.
     pub(super) rebuild_to: Option<Index>,
+    /// Why the database must be quarantined, while there is no disk space for its replacement.
+    pub(super) condemned: Option<String>,
     /// The health last reported to Raft.
     reported: NodeHealth,
     /// Frames from a peer that wait until the log can be written.
@@ -138,6 +141,8 @@ impl<W> Core<W> {
             || self.checkpoints.is_running()
             || self.defrag.is_some()
             || self.arrived.is_some()
+            || self.waits_for_space()
+            || self.is_disk_full()
             || self.can_apply()
             || self.page_reads.running() > 0
             || self.next_rules().is_some();
@@ -154,32 +159,53 @@ impl<W> Core<W> {
     /// Repairs what can be repaired now, and reports to the protocol what is still missing. Runs at
     /// the start and the end of every step.
     pub(super) fn repair(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.quarantine_condemned(actions)?;
         self.rewrite_damaged_entries(actions)?;
-        if !self.syncing
-            && !self.log.has_staged()
-            && let Some(frames) = self.health.frames.take()
-        {
-            let repaired = self.log.repair(&frames)?;
-            actions.measured.repaired += repaired;
-            if repaired > 0 {
-                self.health.asked_at = 0; // this peer may have more of the frames
-                self.health.fruitless_requests = 0;
-                self.report_repaired_configs(&frames, actions)?;
-            }
-        }
+        self.repair_from_frames(actions)?;
         if self.health.stateless && !self.lacks_entries() {
             self.health.stateless = false; // a peer did have the frames
         }
         if self.amnesia_noted && !self.raft.is_amnesiac() {
-            self.log.end_amnesia()?;
+            unless_full(self.log.end_amnesia())?;
             self.amnesia_noted = false;
         }
-        if self.health.rebuild_to.is_some_and(|goal| !self.health.stateless && self.applied >= goal)
+        if self
+            .health
+            .rebuild_to
+            .is_some_and(|goal| self.has_usable_database() && self.applied >= goal)
         {
             self.health.rebuild_to = None;
             self.db.published().withhold(false);
         }
         self.report_health(actions)
+    }
+
+    /// Whether entries can be applied to the database.
+    pub(super) fn has_usable_database(&self) -> bool {
+        !self.health.stateless && self.health.condemned.is_none()
+    }
+
+    /// Whether copies of entries can be appended to the log now.
+    pub(super) fn may_repair_log(&self) -> bool {
+        !self.syncing && !self.log.has_staged() && self.may_try(Work::Repair)
+    }
+
+    /// Repairs the log with the frames that a peer has sent.
+    fn repair_from_frames(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let Some(frames) = self.health.frames.clone() else { return Ok(()) };
+        if !self.may_repair_log() {
+            return Ok(());
+        }
+        let repaired = self.log.repair(&frames);
+        let Some(repaired) = self.attempted(Work::Repair, repaired)? else { return Ok(()) };
+        self.health.frames = None;
+        actions.measured.repaired += repaired;
+        if repaired > 0 {
+            self.health.asked_at = 0; // this peer may have more of the frames
+            self.health.fruitless_requests = 0;
+            self.report_repaired_configs(&frames, actions)?;
+        }
+        Ok(())
     }
 
     /// Reports repaired configurations to the protocol. When this node started, the protocol read
@@ -257,7 +283,9 @@ impl<W> Core<W> {
     /// request.
     fn request_repairs(&mut self, actions: &mut Actions<W>) {
         let since = self.ticks - self.health.asked_at.min(self.ticks);
-        if let Some((first, last)) = self.log.damaged() {
+        if let Some((first, last)) = self.log.damaged()
+            && !self.is_waiting(Work::Repair)
+        {
             let others = self.others();
             if since >= ASK_TICKS && !others.is_empty() {
                 self.health.asked_at = self.ticks;
@@ -384,7 +412,20 @@ impl<W> Core<W> {
         let goal = self.health.rebuild_to.unwrap_or_default().max(self.applied);
         self.health.rebuild_to = Some(goal);
         self.db.published().withhold(true);
-        let kept_in = self.db.quarantine()?;
+        self.health.condemned.get_or_insert_with(|| why.to_string());
+        self.quarantine_condemned(actions)?;
+        self.report_health(actions)
+    }
+
+    /// Replaces a condemned database with an empty one, unless a snapshot is about to replace it.
+    fn quarantine_condemned(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        if self.health.condemned.is_none() || self.is_installing || !self.may_try(Work::Quarantine)
+        {
+            return Ok(());
+        }
+        let moved = self.db.quarantine();
+        let Some(kept_in) = self.attempted(Work::Quarantine, moved)? else { return Ok(()) };
+        let why = self.health.condemned.take().unwrap_or_default();
         actions.measured.lost_databases.push(format!("{why}; it is kept in {}", kept_in.display()));
         self.health.stateless = self.log.first() > self.db.state().applied.index.next();
         if !self.health.stateless {
@@ -392,7 +433,7 @@ impl<W> Core<W> {
         }
         (self.health.asked_at, self.health.asked_for_state_at) = (0, 0);
         self.health.digests.clear();
-        self.report_health(actions)
+        Ok(())
     }
 
     /// The next index at which digests are compared, see [`super::CoreOptions::digest_entries`]. No

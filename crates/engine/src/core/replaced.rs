@@ -17,7 +17,7 @@ use crate::data_dir::Marker;
 use crate::messages::{Actions, Replaced};
 use raft::message::EntryRun;
 use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
-use store::disk::marker::{read_marker, write_marker};
+use store::disk::marker::read_marker;
 use store::log::frame::Verified;
 use store::{Db, Disk, StoreError};
 use wire::Maintenance;
@@ -158,7 +158,7 @@ impl<W> Core<W> {
             return Ok(());
         }
         telemetry::log!(ERROR, %node, %first, %last, "a node has exited because the cluster has two histories; keep every node's directory");
-        write_marker(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
+        self.save_marker(Marker::Replaced, self.reports.encode())
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Core;
+use super::full_disk::Work;
 use crate::messages::Channel;
 use crate::messages::{Actions, Outgoing};
 use raft::message::{Effects, Envelope, Message, Replicate};
@@ -33,40 +34,53 @@ fn queue(orders: &mut Vec<Replicate>, order: Replicate) {
 impl<W> Core<W> {
     /// Writes what is staged, unless a sync is running.
     pub(super) fn write(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.syncing || !self.log.has_staged() || !self.may_write() || self.is_log_blocked() {
+        if self.syncing
+            || !self.log.has_staged()
+            || !self.may_try(Work::Log)
+            || self.is_log_blocked()
+        {
             return Ok(());
         }
-        self.promise_rules()?;
         let before = self.log.written().index;
         self.log.set_commit(self.commit);
-        let written = self.log.write(self.io);
-        if written.as_ref().is_err_and(|error| self.block_log_if_displaced(error)) {
+        let written = self.promise_rules().and_then(|()| self.log.write(self.io));
+        if written
+            .as_ref()
+            .is_err_and(|error| !is_no_space(error) && self.block_log_if_displaced(error))
+        {
             return Ok(());
         }
-        let found_space = !written.as_ref().is_err_and(is_no_space);
-        self.found_space(found_space);
-        if !found_space {
-            return Ok(());
-        }
-        if let Some(job) = written? {
-            self.syncing = true;
-            (self.wrote_at_tick, self.wrote_at_us) = (self.ticks, self.now.mono_us);
-            let new = self.proposals.iter_mut().rev().take_while(|it| !it.is_written);
-            new.for_each(|it| it.is_written = true);
-            self.checkpoints.log_written(job.bytes());
-            actions.measured.batch_entries += self.log.written().index.0.saturating_sub(before.0);
-            actions.sync = Some(job);
-            if self.ticks >= self.spare_at_tick
-                && let Some(job) = self.log.spare_wanted()
-            {
-                actions.spare = Some(job);
-            }
+        // Even a failed write may have left a complete batch in the file.
+        self.expose_proposals();
+        let Some(job) = self.attempted(Work::Log, written)?.flatten() else { return Ok(()) };
+        // The job reports `self.io` as durable, and Raft then acknowledges its whole state.
+        let (last, hard_state) = (self.log.written(), self.log.written_hard_state());
+        assert_eq!(last, self.raft.last(), "the log has written all of Raft's entries");
+        assert_eq!(hard_state, self.raft.hard_state(), "the log has written Raft's term and vote");
+        self.syncing = true;
+        (self.wrote_at_tick, self.wrote_at_us) = (self.ticks, self.now.mono_us);
+        self.checkpoints.log_written(job.bytes());
+        actions.measured.batch_entries += last.index.0.saturating_sub(before.0);
+        actions.sync = Some(job);
+        if self.ticks >= self.spare_at_tick
+            && let Some(job) = self.log.spare_wanted()
+        {
+            actions.spare = Some(job);
         }
         Ok(())
     }
 
+    /// Records that the entries of all proposals may now outlive this process.
+    fn expose_proposals(&mut self) {
+        let new = self.proposals.iter_mut().rev().take_while(|it| !it.is_exposed);
+        new.for_each(|it| it.is_exposed = true);
+    }
+
     /// Sends the ordered entries that are written by now and that fit into the follower's window.
     /// The orders of one follower stay in order.
+    ///
+    /// While the log waits for disk space, staged entries are sent too. Otherwise no follower could
+    /// catch up, and this node could not transfer its leadership.
     pub(super) fn send_entries(&mut self, actions: &mut Actions<W>) {
         if self.orders.is_empty() {
             return;
@@ -79,7 +93,12 @@ impl<W> Core<W> {
         for (to, progress) in self.raft.progress() {
             self.windows.acknowledged(to, progress.matched);
         }
-        let written = self.log.written().index;
+        let available = if self.is_waiting(Work::Log) {
+            self.expose_proposals();
+            self.raft.last().index
+        } else {
+            self.log.written().index
+        };
         let mut postponed: Vec<Replicate> = Vec::new();
         for order in orders {
             if order.term != self.raft.term() {
@@ -94,7 +113,7 @@ impl<W> Core<W> {
                     self.send_range(Replicate { prev: earlier.prev, upto, ..order }, actions);
                 }
                 Some(_) => postponed.push(order),
-                None if order.upto > written => postponed.push(order),
+                None if order.upto > available => postponed.push(order),
                 None => postponed.extend(self.send_range(order, actions)),
             }
         }
@@ -139,7 +158,7 @@ impl<W> Core<W> {
                 if !self.windows.has_capacity(to, batch, limit) {
                     return Some(order);
                 }
-                let found = self.reader.frames(prev.index.next(), upto, batch);
+                let found = self.log.frames(prev.index.next(), upto, batch);
                 // The entries may have been truncated. The protocol learns that from
                 // `Input::Compacted`.
                 (frames, last) = found?;
@@ -162,7 +181,7 @@ impl<W> Core<W> {
             if last >= upto {
                 return None;
             }
-            order.prev = LogId { term: self.reader.term_at(last)?, index: last };
+            order.prev = LogId { term: self.raft.terms().at(last)?, index: last };
         }
     }
 

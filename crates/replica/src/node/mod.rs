@@ -128,7 +128,14 @@ impl Node {
         dir.settle_restored(&options.db, &options.log)?;
         let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
         options.db.grow_step = grow_step_within(&reserve);
-        let (parts, recovered) = open(disk.clone(), options)?;
+        let (parts, recovered) = match open(disk.clone(), options.clone()) {
+            // Recovery overwrites `hard.state` and the end of the log, which needs space on btrfs.
+            Err(error) if store::is_no_space(&error) && reserve.give_up()? => {
+                telemetry::log!(ERROR, "the disk is full: using the reserved space");
+                open(disk.clone(), options)?
+            }
+            opened => opened?,
+        };
         check_cluster_id(parts.us.cluster, config)?;
         engine::refuse_duplicate(&*disk, &config.storage.db, parts.us.node, parts.us.incarnation)?;
         dir.note_start()?;

@@ -49,8 +49,8 @@ use super::{Db, DurableCheckpoint, Snapshot, Tree};
 use crate::checksum::crc32c;
 use crate::disk::heap::HeapPages;
 use crate::disk::map::{FileWriter, PAGE, PageMap, Pin};
-use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled, WRITE};
-use crate::error::{StoreError, is_no_space};
+use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled, WRITE, retry_when_full};
+use crate::error::{StoreError, unless_full};
 
 /// Checksums to compute between two pauses. Computing all at once would take a CPU core away from
 /// clients for milliseconds.
@@ -255,11 +255,7 @@ impl CheckpointJob {
         self,
         throttle: &dyn Throttle,
     ) -> Result<Option<CheckpointDone>, StoreError> {
-        match self.run_at(throttle) {
-            Ok(done) => Ok(Some(done)),
-            Err(error) if is_no_space(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_full(self.run_at(throttle))
     }
 
     /// Writes the checkpoint with a throttle. Fails if the disk is full and the throttle does not
@@ -305,11 +301,14 @@ impl CheckpointJob {
         }
         settle(&mut out.writer, &mut unsettled, &writing);
 
-        let (slot, promised) = (meta.slot(), promise.lock());
-        out.write(slot, &meta.encode(*promised))?;
-        out.writer.sync(slot * PAGE as u64, PAGE as u64)?;
-        drop(promised);
-        out.writer.shrink(meta.pages.max(pages_before))?;
+        // The lock is released between attempts, because the node's thread may need it.
+        retry_when_full(&throttle, || {
+            let promised = promise.lock();
+            out.writer.write(meta.slot(), &meta.encode(*promised))?;
+            out.writer.sync(meta.slot() * PAGE as u64, PAGE as u64)
+        })?;
+        // If the truncation finds no space, the next checkpoint repeats it.
+        unless_full(out.writer.shrink(meta.pages.max(pages_before)))?;
         let mut uncounted = Uncounted::new();
         for (tree, root) in Tree::ALL.into_iter().zip(&meta.roots) {
             if has_counts(tree, meta.state.rules) {

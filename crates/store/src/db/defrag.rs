@@ -88,14 +88,15 @@ impl Db {
     /// dropping it may take a while.
     ///
     /// # Errors
-    /// `Invalid` if the states differ; `new` is dropped then. `Io`.
+    /// `Invalid` if the states differ; `new` is dropped then. `Io`; after [`crate::is_no_space`],
+    /// this database is still in place.
     pub fn adopt(&mut self, mut new: Self) -> Result<Self, StoreError> {
         if new.state() != self.state() {
             let file = new.options.path.display().to_string();
             let why = "the compacted database differs from the one it came from".to_owned();
             return Err(StoreError::Invalid { file, why });
         }
-        new.promise(self.promised)?;
+        new.promise(self.promised).map_err(StoreError::of_draft)?;
         self.rename_over(&new.options.path)?;
         new.map.set_name(self.options.path.display().to_string());
         Ok(self.become_other(new))

@@ -61,6 +61,8 @@ use super::disk::page_cache::PageCache;
 use super::disk::{Disk, FileKind, Region, beside, parent};
 use super::error::StoreError;
 use crate::checksum::crc32c;
+pub use crate::disk::draft::discard;
+use crate::disk::draft::{abandon, publish, write_draft};
 use crate::identity::Identity;
 use allocator::{Allocator, Bitmap, PageTable};
 use checkpoint::{UnwrittenPages, WrittenSums};
@@ -522,9 +524,20 @@ fn create_file(
     identity: Identity,
     promised: Rules,
 ) -> Result<(), StoreError> {
-    let path = unfinished(&options.path);
-    discard(disk, &path)?;
-    let region = disk.create(&path, FileKind::Db, options.map_max)?;
+    let draft = unfinished(&options.path);
+    write_draft(disk, &draft, || write_empty(disk, &draft, options.map_max, identity, promised))?;
+    publish(disk, &draft, &options.path)
+}
+
+/// Creates the file `path` with an empty database, and syncs it.
+fn write_empty(
+    disk: &dyn Disk,
+    path: &Path,
+    map_max: u64,
+    identity: Identity,
+    promised: Rules,
+) -> Result<(), StoreError> {
+    let region = disk.create(path, FileKind::Db, map_max)?;
     let mut bitmap = Bitmap::default();
     let run = BitmapRun { page: 1, pages: 1, crc: 0 };
     for page in [SLOTS[0], SLOTS[1], run.page] {
@@ -539,15 +552,7 @@ fn create_file(
     let (roots, state) = ([Root::default(); ROOTS], DbState::default());
     let meta = Meta { seq: 0, identity, pages, bitmap, roots, state };
     writer.write(meta.slot(), &meta.encode(promised))?;
-    writer.sync(0, pages * PAGE as u64)?;
-    drop(writer);
-    disk.rename(&path, &options.path)?;
-    disk.sync_dir(&parent(&options.path))
-}
-
-/// Removes the file that an interrupted run left, if there is one.
-pub fn discard(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
-    if disk.exists(path)? { disk.remove(path) } else { Ok(()) }
+    writer.sync(0, pages * PAGE as u64)
 }
 
 impl Db {
@@ -760,10 +765,31 @@ impl Db {
     /// # Errors
     /// As for [`Db::open`]. Until the rename, an error leaves the old database in place.
     pub fn install(&mut self, from: &Path) -> Result<Self, StoreError> {
+        self.prepare_install(from)?;
+        self.finish_install(from)
+    }
+
+    /// The first half of [`Db::install`]: checks the file's identity, and gives it this database's
+    /// promise.
+    ///
+    /// # Errors
+    /// As for [`Db::open`]. On a full disk the file is removed.
+    pub fn prepare_install(&self, from: &Path) -> Result<(), StoreError> {
+        let disk = &*self.disk;
         let absent = || corrupt(&from.display().to_string(), 0, "there is no such database");
-        let map_max = self.options.map_max;
-        drop(open_file(&*self.disk, from, map_max, self.identity)?.ok_or_else(absent)?);
-        promise::write(&*self.disk, from, self.promised)?;
+        let prepare = || {
+            drop(open_file(disk, from, self.options.map_max, self.identity)?.ok_or_else(absent)?);
+            promise::write(disk, from, self.promised)
+        };
+        prepare().map_err(|error| abandon(disk, from, error))
+    }
+
+    /// The second half of [`Db::install`], which renames the file. Nothing may have been promised
+    /// since the first.
+    ///
+    /// # Errors
+    /// As for [`Db::open`]. After [`crate::is_no_space`], both files are still in place.
+    pub fn finish_install(&mut self, from: &Path) -> Result<Self, StoreError> {
         self.rename_over(from)?;
         self.reopen()
     }

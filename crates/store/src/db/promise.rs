@@ -46,7 +46,7 @@ impl Db {
     /// always the case.
     ///
     /// # Errors
-    /// `Io`: the process must exit.
+    /// `Io`. Nothing is promised then.
     pub fn promise(&mut self, rules: Rules) -> Result<(), StoreError> {
         if rules > self.promised {
             let mut promised = self.promise.lock();

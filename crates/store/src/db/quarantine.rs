@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Db, create_file};
+use super::{Db, unfinished, write_empty};
+use crate::disk::draft::{publish, write_draft};
 use crate::disk::{Disk, beside, parent};
 use crate::error::StoreError;
 use crate::inspect::{DbInspector, Findings};
@@ -38,9 +39,18 @@ impl Db {
     /// Moves a corrupt file to the quarantine directory and continues with an empty database.
     /// Returns the new path of the file. Snapshots and streams of the old database stay readable
     /// until they are dropped.
+    ///
+    /// # Errors
+    /// `Io`. After [`crate::is_no_space`], the corrupt file is still in place.
     pub fn quarantine(&mut self) -> Result<PathBuf, StoreError> {
-        let kept_in = quarantine_file(&*self.disk, &self.options.path)?;
-        create_file(&*self.disk, &self.options, self.identity, self.promised)?;
+        let (disk, path) = (&*self.disk, &self.options.path);
+        // The new file comes first, because a full disk must not leave the node without a database.
+        let draft = unfinished(path);
+        let kept_in = write_draft(disk, &draft, || {
+            write_empty(disk, &draft, self.options.map_max, self.identity, self.promised)
+        })
+        .and_then(|()| quarantine_file(disk, path))?;
+        publish(disk, &draft, path).map_err(StoreError::unrecoverable)?;
         self.reopen()?;
         Ok(kept_in)
     }

@@ -32,9 +32,10 @@ use super::meta::{Meta, SLOTS};
 use super::page::{u32_at, u64_at};
 use super::{Db, DbState, Snapshot, discard};
 use crate::checksum::crc32c;
+use crate::disk::draft::abandon;
 use crate::disk::map::{PAGE, PageMap};
 use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled};
-use crate::disk::{Disk, FileKind, parent};
+use crate::disk::{Disk, FileKind};
 use crate::error::StoreError;
 use crate::identity::Identity;
 use raft::types::{ClusterId, Rules};
@@ -257,7 +258,7 @@ impl Receiver {
     ///
     /// # Errors
     /// `Corrupt` if the chunk is corrupt or not the next one; then none of it was written. `Full`
-    /// if the database does not fit the address space. `Io`.
+    /// if the database does not fit the address space. `Io`; on a full disk the file is removed.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
         let chunk = decode(chunk).ok_or_else(|| self.wrong("it is corrupt"))?;
         if chunk.n != self.next {
@@ -278,7 +279,9 @@ impl Receiver {
             let len = usize::try_from(pages).expect("checked in decode") * PAGE;
             let (bytes, left) = rest.split_at(len);
             rest = left;
-            self.out.extend(first, bytes)?;
+            self.out
+                .extend(first, bytes)
+                .map_err(|error| abandon(&*self.disk, &self.path, error))?;
         }
         self.next += 1;
         Ok(())
@@ -311,11 +314,18 @@ impl Receiver {
         Ok(())
     }
 
-    /// Verifies all pages from the roots, makes the file durable and closes it.
+    /// Verifies all pages from the roots, syncs the file and closes it. Its name becomes durable
+    /// only with the next sync of the directory.
     ///
     /// # Errors
-    /// `Corrupt` if chunks are missing or the database is corrupt. `Io`.
-    pub fn finish(mut self) -> Result<DbState, StoreError> {
+    /// `Corrupt` if chunks are missing or the database is corrupt. `Io`; on a full disk the file is
+    /// removed.
+    pub fn finish(self) -> Result<DbState, StoreError> {
+        let (disk, path) = (Arc::clone(&self.disk), self.path.clone());
+        self.complete().map_err(|error| abandon(&*disk, &path, error))
+    }
+
+    fn complete(mut self) -> Result<DbState, StoreError> {
         let Some(meta) = self.meta.take().filter(|_| self.next == self.chunks) else {
             return Err(self.wrong("chunks are missing"));
         };
@@ -330,7 +340,6 @@ impl Receiver {
         let mut writer = PageMap::open(region.ok_or_else(vanished)?, std::iter::empty());
         writer.write(meta.slot(), &meta.encode(Rules::FIRST))?;
         writer.sync(meta.slot() * PAGE as u64, PAGE as u64)?;
-        disk.sync_dir(&parent(&path))?;
         Ok(meta.state)
     }
 }

@@ -13,7 +13,7 @@ use rustix::fs::OFlags;
 
 use super::anchor::{Anchors, differs};
 use super::parent;
-use crate::error::StoreError;
+use crate::error::{StoreError, unless_full};
 
 /// The lock files that this process holds in anchored directories.
 #[derive(Debug, Default)]
@@ -32,7 +32,10 @@ impl LockFiles {
         path: &Path,
     ) -> Result<Arc<LockFile>, StoreError> {
         let file = open_locked(anchors, path)?;
-        write_pid(&file).map_err(StoreError::io("write", path.display().to_string()))?;
+        // The lock also holds on a disk that is too full for the PID.
+        unless_full(
+            write_pid(&file).map_err(StoreError::io("pwrite", path.display().to_string())),
+        )?;
         let lock = Arc::new(LockFile { path: path.to_owned(), file: Mutex::new(file) });
         if anchors.is_watched(path) {
             guard(&self.0).push(Arc::downgrade(&lock));
@@ -53,7 +56,6 @@ impl LockFiles {
             }
             // After a failure, the next call tries again.
             if let Ok(file) = open_locked(anchors, &lock.path) {
-                // The lock also holds on a disk that is too full for the PID.
                 let _ = write_pid(&file);
                 *held = file;
             }

@@ -527,43 +527,59 @@ impl Appender {
     /// Writes `bytes` at the mark and makes them readable.
     ///
     /// # Errors
-    /// `Io`; then the process must exit.
+    /// `Io`. The mark has not moved, but some bytes may have been written above it.
     ///
     /// # Panics
     /// If they do not fit the reserved address space. The log begins a new segment before that.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        self.append_part(bytes, bytes.len())
+        self.append_parts(bytes, bytes.len(), &[])
     }
 
-    /// Like [`Appender::append`], but if the write starts a new page, pads that page with zeros.
-    /// For a partial write to an uncached page, the kernel would first read the rest from disk.
+    /// Like [`Appender::append`] for `head` followed by `rest`. If `head` starts a new page, pads that
+    /// page with zeros. For a partial write to an uncached page, the kernel would first read the rest
+    /// from disk.
     ///
     /// # Errors
     /// As for [`Appender::append`].
-    pub fn append_padded(&mut self, mut bytes: Vec<u8>) -> Result<(), StoreError> {
-        let (at, len) = (self.map.written(), bytes.len());
+    pub fn append_padded(&mut self, mut head: Vec<u8>, rest: &[u8]) -> Result<(), StoreError> {
+        let (at, len) = (self.map.written(), head.len());
         let end = at + len as u64;
         if at.next_multiple_of(PAGE as u64) < end {
             let zeros = end.next_multiple_of(PAGE as u64).min(self.map.len()).saturating_sub(end);
-            bytes.resize(len + usize::try_from(zeros).expect("below a page"), 0);
+            head.resize(len + usize::try_from(zeros).expect("below a page"), 0);
         }
-        self.append_part(&bytes, len)
+        self.append_parts(&head, len, rest)
     }
 
-    /// Writes `bytes` at the mark and makes the first `len` of them readable.
-    fn append_part(&mut self, bytes: &[u8], len: usize) -> Result<(), StoreError> {
+    /// Writes `head` at the mark, and `rest` after its first `len` bytes. Only then does it make those
+    /// bytes and `rest` readable.
+    fn append_parts(&mut self, head: &[u8], len: usize, rest: &[u8]) -> Result<(), StoreError> {
         let at = self.map.written.load(Ordering::Relaxed); // no other writer
-        let end = at.checked_add(bytes.len()).expect("no overflow");
-        assert!(end <= self.map.memory.reserved(), "the caller rolls segments");
-        self.map.region.write_at(at as u64, bytes)?;
-        self.map.written.store(at + len.min(bytes.len()), Ordering::Release);
+        let end = |len: usize| at.checked_add(len).expect("no overflow");
+        let len = len.min(head.len());
+        let mark = end(len + rest.len());
+        assert!(
+            mark.max(end(head.len())) <= self.map.memory.reserved(),
+            "the caller rolls segments"
+        );
+        self.map.region.write_at(at as u64, head)?;
+        if !rest.is_empty() {
+            self.map.region.write_at(end(len) as u64, rest)?;
+        }
+        self.map.written.store(mark, Ordering::Release);
         Ok(())
     }
 
-    /// Overwrites bytes above the mark without moving it: clears what a crash left there.
+    /// Copies bytes from the file, also those above the mark.
+    pub(crate) fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
+        self.map.region.read_at(offset, into)
+    }
+
+    /// Overwrites bytes above the mark without moving it: clears what a crash or a failed append
+    /// left there.
     ///
     /// # Errors
-    /// `Io`; then the process must exit.
+    /// `Io`.
     ///
     /// # Panics
     /// If `offset` is below the mark.
@@ -1120,7 +1136,7 @@ impl FileWriter {
     /// longer, or if a later page is in the file or may still be borrowed from it.
     ///
     /// # Errors
-    /// `Io`; then the process must exit.
+    /// `Io`; then the process must exit, unless [`crate::is_no_space`] is true of it.
     pub fn shrink(&mut self, pages: u64) -> Result<bool, StoreError> {
         let len = pages * PAGE as u64;
         // Only this type moves pages into the file, and `&mut self` excludes another call. So no

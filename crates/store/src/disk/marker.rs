@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::draft::{publish, write_draft};
 use super::{Disk, FileKind, beside, parent};
 use crate::checksum::crc32c;
 use crate::error::StoreError;
@@ -17,21 +18,18 @@ const MAX: u64 = 64 << 10;
 /// Writes the content of the file `path` durably.
 pub fn write_marker(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let unfinished = &*beside(path, "new");
-    let dir = parent(path);
-    disk.make_dir(&dir)?;
-    if disk.open(unfinished, FileKind::Auxiliary, MAX)?.is_some() {
-        disk.remove(unfinished)?;
-    }
-    let region = disk.create(unfinished, FileKind::Auxiliary, MAX)?;
+    disk.make_dir(&parent(path))?;
     let mut whole = Vec::with_capacity(HEADER + bytes.len());
     whole.extend_from_slice(MAGIC);
     whole.extend(u32::try_from(bytes.len()).expect("a note is small").to_le_bytes());
     whole.extend(crc32c(bytes).to_le_bytes());
     whole.extend_from_slice(bytes);
-    region.write_at(0, &whole)?;
-    region.sync_all()?;
-    disk.rename(unfinished, path)?;
-    disk.sync_dir(&dir)
+    write_draft(disk, unfinished, || {
+        let region = disk.create(unfinished, FileKind::Auxiliary, MAX)?;
+        region.write_at(0, &whole)?;
+        region.sync_all()
+    })?;
+    publish(disk, unfinished, path)
 }
 
 /// Reads the content of the file; `None`: the file does not exist.

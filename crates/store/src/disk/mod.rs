@@ -6,9 +6,12 @@
 //! in [`Region::memory`] when that call returns, and durable when a [`Region::sync`] of their range
 //! has returned. A file is mapped once, for the largest size it may reach, and the map never moves.
 //!
-//! Out of scope: retries. A failed operation is reported and ends the process.
+//! Any call that changes a file or a name can fail on a full disk, see [`is_no_space`]. A failed write
+//! may have stored its first part. Linux copies a write block by block, so that part ends at a sector
+//! boundary. Retries are left to the caller.
 
 mod anchor;
+pub mod draft;
 pub(crate) mod heap;
 pub(crate) mod lock;
 pub mod map;
@@ -193,7 +196,7 @@ pub trait Region: Send + Sync + fmt::Debug {
     /// Writes all of `bytes` at `offset` and extends the file if they reach beyond its end.
     ///
     /// # Errors
-    /// `Io`; then the process must exit.
+    /// `Io`. The first sectors of `bytes` may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
 
     /// Reads through the page cache instead of the map. Unreadable sectors cause no error: they are

@@ -129,7 +129,7 @@ impl Throttle for Background<'_> {
 }
 
 /// Retries `work` until it succeeds, as long as it fails only because the disk is full.
-fn retry_when_full(
+pub(crate) fn retry_when_full(
     throttle: &impl Throttle,
     mut work: impl FnMut() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {

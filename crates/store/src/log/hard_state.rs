@@ -104,7 +104,10 @@ pub struct NotedMembers {
 pub(crate) struct HardStateFile {
     region: Arc<dyn Region>,
     sequence: u64,
+    /// The state for the next write.
     pub(crate) saved: SavedState,
+    /// Term and vote of the last write that reached all slots.
+    written: HardState,
     pub(crate) members: Option<NotedMembers>,
     /// The number of slots that were corrupt when the file was opened.
     pub(crate) repaired_slots: u64,
@@ -147,7 +150,8 @@ impl HardStateFile {
             offset: 0,
             why: "none of its four slots is valid; this node's term and vote are lost".into(),
         })?;
-        let mut file = Self { region: region.into(), sequence, saved, members, repaired_slots };
+        let (region, written) = (region.into(), saved.hard);
+        let mut file = Self { region, sequence, saved, written, members, repaired_slots };
         // What was read may be in the page cache only, or in a single slot.
         file.save()?;
         Ok(file)
@@ -171,8 +175,9 @@ impl HardStateFile {
             install: None,
             amnesia: None,
         };
+        let (region, written) = (region.into(), saved.hard);
         let mut file =
-            Self { region: region.into(), sequence: 0, saved, members: None, repaired_slots: 0 };
+            Self { region, sequence: 0, saved, written, members: None, repaired_slots: 0 };
         file.save()?;
         disk.rename(&draft, path)?;
         disk.sync_dir(&parent(path))?;
@@ -190,7 +195,12 @@ impl HardStateFile {
         for offset in slot_offsets() {
             self.region.write_at(offset, &bytes)?;
         }
+        self.written = self.saved.hard;
         Ok(())
+    }
+
+    pub(crate) fn written(&self) -> HardState {
+        self.written
     }
 
     /// The file, for a [`super::SyncJob`] or a scrub.

@@ -8,6 +8,10 @@
 //! done, so at most the last batch of a log can be incomplete after a crash. Recovery relies on
 //! that.
 //!
+//! On a full disk, any function that writes can fail with an error that satisfies
+//! [`crate::is_no_space`]. The log then has the same entries as before, all that was staged is still
+//! staged, and the call can be repeated. After any other error the process must exit.
+//!
 //! Damage of durable entries never shortens the log silently:
 //!
 //! * If other nodes have copies, damaged entries remain part of the log, with index, term and hash,
@@ -15,6 +19,8 @@
 //!   entries may be missing.
 //! * A single node refuses to start, and the error says what is lost.
 
+mod active;
+mod append;
 pub(crate) mod batches;
 pub mod frame;
 pub(crate) mod hard_state;
@@ -33,25 +39,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
-use super::disk::map::{AppendMap, Appender, PAGE};
+use bytes::Bytes;
+
+use super::disk::map::AppendMap;
 use super::disk::{Disk, Region};
-use super::error::{StoreError, is_no_space};
+use super::error::StoreError;
 use crate::identity::Identity;
+use active::ActiveSegment;
+use append::Appended;
 use frame::{FrameError, Verified};
 use hard_state::{HardStateFile, NotedMembers, PendingInstall};
 use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules};
-use reader::{EntryTable, FrameLocation, LogReader};
+use reader::{EntryTable, LogReader};
 pub use recovery::is_log_file;
-use segment::{ALIGN, BATCH, BatchHeader, HEADER, MARK, SEAL, SEAL_SPACE, SegmentHeader};
+use segment::SegmentHeader;
 use spare::SpareSegments;
-
-/// Frames of at least this total size are written separately from their batch header, to avoid a
-/// copy.
-const COPY_MAX: usize = 64 << 10;
-
-/// If a full segment does not fit on the disk, the log tries 1/`SHORT_PART` of the length.
-const SHORT_PART: u64 = 16;
+pub use truncate::PreparedReset;
 
 /// Settings of a log.
 #[derive(Clone, Debug)]
@@ -100,14 +104,6 @@ pub struct Recovered {
     pub quarantined: Vec<String>,
 }
 
-/// The segment that is being appended to.
-#[derive(Debug)]
-pub(super) struct ActiveSegment {
-    pub(super) header: SegmentHeader,
-    pub(super) appender: Appender,
-    pub(super) number: u32,
-}
-
 /// A segment on disk.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
@@ -134,7 +130,10 @@ pub struct Log {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) options: LogOptions,
     pub(super) hard: HardStateFile,
+    /// `hard` has changes that no sync covers yet.
     hard_staged: bool,
+    /// Among them are the members, so the entries that name them must stay.
+    are_members_staged: bool,
     pub(super) staged: StagedEntries,
     pub(super) mark_staged: bool,
     /// The entries of the latest write leave a sector all zeros, as if it had not been written.
@@ -147,7 +146,7 @@ pub struct Log {
     pub(super) segments: Vec<SegmentFile>,
     /// Dropped segments whose files still exist, the oldest first.
     obsolete: VecDeque<SegmentFile>,
-    pub(super) active: Option<ActiveSegment>,
+    active: Option<ActiveSegment>,
     next_sequence: u64,
     next_position: u64,
     next_number: u32,
@@ -173,7 +172,7 @@ pub struct Log {
 #[must_use = "nothing is durable before it has run"]
 pub struct SyncJob {
     hard: Option<Arc<dyn Region>>,
-    log: Option<(Arc<AppendMap>, u64, u64)>,
+    log: Option<Appended>,
     io: IoToken,
 }
 
@@ -192,8 +191,8 @@ impl SyncJob {
         if let Some(region) = self.hard {
             hard_state::sync(&*region)?;
         }
-        if let Some((map, offset, len)) = self.log {
-            map.sync(offset, len)?;
+        if let Some(appended) = self.log {
+            appended.sync()?;
         }
         Ok(Synced { io: self.io })
     }
@@ -201,15 +200,8 @@ impl SyncJob {
     /// Bytes of the batch in the log.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.log.as_ref().map_or(0, |(_, _, len)| *len)
+        self.log.as_ref().map_or(0, |appended| appended.len)
     }
-}
-
-/// A random number for a new segment, which keys the checksums of its batch headers. Clients cannot
-/// guess it, so no value can contain bytes that could be mistaken for a batch.
-fn salt(header: &Identity, sequence: u64) -> u64 {
-    use std::hash::{BuildHasher, RandomState};
-    RandomState::new().hash_one((header.incarnation, sequence))
 }
 
 impl Log {
@@ -245,6 +237,7 @@ impl Log {
             options,
             hard,
             hard_staged: false,
+            are_members_staged: false,
             staged: StagedEntries::default(),
             mark_staged: false,
             has_zero_sector: false,
@@ -391,9 +384,7 @@ impl Log {
     /// makes it durable. `None`: nothing was staged.
     ///
     /// # Errors
-    /// `Io`: the process must exit, unless the error satisfies [`crate::is_no_space`]. In that case
-    /// the next segment did not fit on the disk, everything is still staged, and the caller may
-    /// retry.
+    /// `Io`. Everything is still staged then.
     ///
     /// # Panics
     /// If the job of the batch before was not passed to [`Log::synced`].
@@ -402,189 +393,59 @@ impl Log {
             return Ok(None);
         }
         assert!(self.syncing.is_none(), "one batch at a time: only the last may be unproven");
-        if !self.staged.entries.is_empty() {
-            let needed = self.staged.frames.len() as u64 + BATCH as u64 + ALIGN;
-            self.ensure_space(self.staged.first, needed)?;
-        }
-        let mut job = SyncJob { hard: None, log: None, io };
         if self.hard_staged {
-            self.hard_staged = false;
             self.note_durable();
             self.hard.write()?;
-            job.hard = Some(self.hard.region());
         }
-        let mut end = self.synced;
-        if !self.staged.entries.is_empty() {
-            let (map, offset, len) = self.write_batch()?;
-            end = self.position();
-            job.log = Some((map, offset, len));
-        } else if self.mark_staged
-            && let Some((map, offset, len)) = self.write_mark()?
-        {
-            end = self.position();
-            job.log = Some((map, offset, len));
-        }
+        let log = if !self.staged.entries.is_empty() {
+            Some(self.write_batch()?)
+        } else if self.mark_staged {
+            self.write_mark()?
+        } else {
+            None
+        };
+        // Nothing can fail any more.
+        let hard = std::mem::take(&mut self.hard_staged).then(|| self.hard.region());
         self.mark_staged = false;
-        self.syncing = Some(end);
-        Ok(Some(job))
+        self.syncing = Some(if log.is_some() { self.position() } else { self.synced });
+        Ok(Some(SyncJob { hard, log, io }))
     }
 
-    fn write_batch(&mut self) -> Result<(Arc<AppendMap>, u64, u64), StoreError> {
-        let staged = std::mem::take(&mut self.staged);
-        let count = u32::try_from(staged.entries.len()).expect("far fewer than bytes");
-        let (offset, at) =
-            self.append_batch(staged.first, staged.prev_chain, count, 0, &staged.frames)?;
-        self.has_zero_sector = segment::has_zero_sector(at, &staged.frames);
-        let active = self.active.as_ref().expect("room was made");
-        let (map, number) = (active.appender.map().clone(), active.number);
-        let len = map.written() - offset;
-        {
-            let mut table = self.table_mut();
-            table.truncate(staged.first);
-            assert!(table.last() == staged.first.prev(), "a log has no holes");
-            table.locations.extend(staged.entries.iter().map(|(_, frame, _)| FrameLocation {
-                segment: number,
-                eighths: u32::try_from((at + *frame as u64) / 8).expect("segments are small"),
-            }));
-        }
-        if !self.damaged.is_empty() {
-            self.count_damaged();
-        }
-        self.written = staged.entries.last().map_or(self.written, |(id, ..)| *id);
-        Ok((map, offset, len))
-    }
-
-    /// Appends a batch without entries after the last entry. Returns where its padding begins.
-    pub(super) fn append_empty(&mut self, flags: u32, fill: &[u8]) -> Result<u64, StoreError> {
-        let table = self.reader.lock();
-        let last = table.last();
-        let chain = table.chain_at(last).flatten();
-        drop(table);
-        Ok(self.append_batch(last.next(), chain, 0, flags, fill)?.0)
-    }
-
-    /// Appends a batch: padding, header, frames. Returns where the padding and where the frames
-    /// begin in the file.
-    pub(super) fn append_batch(
-        &mut self,
+    /// As [`LogReader::frames`], but also for staged entries, which are copied.
+    #[must_use]
+    pub fn frames(
+        &self,
         first: Index,
-        prev_chain: Option<u64>,
-        count: u32,
-        flags: u32,
-        frames: &[u8],
-    ) -> Result<(u64, u64), StoreError> {
-        let active = self.active.as_mut().expect("there is a segment to append to");
-        let offset = active.appender.map().written();
-        let start = offset.next_multiple_of(ALIGN);
-        let header = BatchHeader {
-            position: active.header.base + start,
-            synced: self.synced,
-            bytes: u32::try_from(frames.len()).expect("a batch is far below 4 GiB"),
-            count,
-            first,
-            commit: self.commit,
-            term: self.hard.saved.hard.term,
-            vote: self.hard.saved.hard.vote,
-            flags,
-            prev_chain,
-        };
-        let gap = usize::try_from(start - offset).expect("below the alignment");
-        // A single write is faster, but copying large entries would double their memory use.
-        let (with_header, rest) =
-            if frames.len() < COPY_MAX { (frames, &[][..]) } else { (&[][..], frames) };
-        let mut bytes = Vec::with_capacity(gap + BATCH + with_header.len() + PAGE);
-        bytes.resize(gap, 0xff);
-        bytes.extend_from_slice(&header.encode(active.header.salt));
-        bytes.extend_from_slice(with_header);
-        active.appender.append_padded(bytes)?;
-        if !rest.is_empty() {
-            active.appender.append(rest)?;
+        last: Index,
+        max_bytes: usize,
+    ) -> Option<(Vec<Bytes>, Index)> {
+        let written = self.written().index;
+        if first <= written {
+            return self.reader.frames(first, last.min(written), max_bytes);
         }
-        self.proven = self.proven.max(self.synced);
-        if flags & SEAL == 0 {
-            self.written_commit = self.written_commit.max(self.commit);
-        }
-        if flags & (MARK | SEAL) == 0 {
-            self.unproven = header.position + (BATCH + frames.len()) as u64;
-        }
-        Ok((offset, start + BATCH as u64))
+        let StagedEntries { entries, frames, .. } = &self.staged;
+        let place = |index: Index| usize::try_from(index.0.checked_sub(self.staged.first.0)?).ok();
+        let (first, last) = (place(first)?, place(last)?);
+        let (_, start, _) = *entries.get(first..=last)?.first()?;
+        let end_of = |at: usize| entries.get(at + 1).map_or(frames.len(), |(_, next, _)| *next);
+        let fitting = (first..=last).take_while(|at| end_of(*at) - start <= max_bytes);
+        let last = fitting.last().unwrap_or(first);
+        Some((vec![Bytes::copy_from_slice(&frames[start..end_of(last)])], entries[last].0.index))
     }
 
-    /// Begins a new segment if a batch of `needed` bytes does not fit the current one. Also does so
-    /// if the batch replaces entries from before the segment. Hence the entry before a segment is
-    /// always the one that its header names.
-    pub(super) fn ensure_space(&mut self, first: Index, needed: u64) -> Result<(), StoreError> {
-        if let Some(active) = &self.active {
-            let map = active.appender.map();
-            let fits = map.written() + needed + SEAL_SPACE <= map.len();
-            if fits && first > active.header.prev.index {
-                return Ok(());
-            }
-            self.seal()?;
-        }
-        let (prev, prev_chain) =
-            self.reader.lock().id_at(first.prev()).expect("the log has the entry before");
-        let least = HEADER + needed + SEAL_SPACE;
-        let len = self.options.segment_bytes.max(least);
-        let short = least.max(self.options.segment_bytes / SHORT_PART);
-        match self.begin_segment(prev, prev_chain, len, false) {
-            // A short segment may still fit.
-            Err(error) if is_no_space(&error) && short < len => {
-                self.begin_segment(prev, prev_chain, short, false)
-            }
-            begun => begun,
-        }
-    }
-
-    /// Seals the segment durably. From then on, damage in it cannot be the result of an interrupted
-    /// write.
-    pub(super) fn seal(&mut self) -> Result<(), StoreError> {
-        let Some(active) = &self.active else { return Ok(()) };
-        let map = active.appender.map().clone();
-        let offset = self.append_empty(SEAL, &[])?;
-        map.sync(offset, map.written() - offset)?;
-        self.synced = self.position();
-        self.active = None;
-        self.share_durable();
-        Ok(())
-    }
-
-    pub(super) fn begin_segment(
-        &mut self,
-        prev: LogId,
-        prev_chain: Option<u64>,
-        len: u64,
-        anew: bool,
-    ) -> Result<(), StoreError> {
-        let identity = self.hard.saved.identity;
-        let header = SegmentHeader {
-            identity,
-            sequence: self.next_sequence,
-            base: self.next_position,
-            prev,
-            prev_chain,
-            salt: salt(&identity, self.next_sequence),
-            anew,
-        };
-        let appender = self.segment_file(&header, len)?.into_appender(HEADER);
-        let number = self.next_number;
-        self.next_sequence += 1;
-        self.next_position += appender.map().len();
-        self.next_number += 1;
-        let map = appender.map().clone();
-        self.table_mut().segments.insert(number, map.clone());
-        self.segments.push(SegmentFile { header, map, number });
-        self.active = Some(ActiveSegment { header, appender, number });
-        // The header is synced before the segment is renamed into place.
-        self.table_mut().durable = (number, HEADER);
-        Ok(())
+    /// Saves `hard.state` durably. After an error its changes are staged for the next write, which
+    /// also makes all slots equal again.
+    fn save_hard_state(&mut self) -> Result<(), StoreError> {
+        let saved =
+            if self.syncing.is_some() { self.hard.save_at_once() } else { self.hard.save() };
+        saved.inspect_err(|_| self.hard_staged = true)
     }
 
     /// Publishes the durable position to readers.
     fn share_durable(&self) {
         let open = self.active.as_ref().map(|active| {
-            let map = active.appender.map();
-            (active.number, map.written().min(self.synced.saturating_sub(active.header.base)))
+            let synced = self.synced.saturating_sub(active.header.base);
+            (active.number, active.map().written().min(synced))
         });
         self.table_mut().durable = open.unwrap_or((self.next_number, 0));
     }
@@ -592,7 +453,7 @@ impl Log {
     /// The position of the next byte in the log.
     pub(super) fn position(&self) -> u64 {
         match &self.active {
-            Some(active) => active.header.base + active.appender.map().written(),
+            Some(active) => active.header.base + active.map().written(),
             None => self.synced,
         }
     }
@@ -600,6 +461,7 @@ impl Log {
     /// Records that a batch is durable.
     pub fn synced(&mut self, synced: Synced) -> IoToken {
         self.synced = self.syncing.take().expect("a job was running");
+        self.are_members_staged &= self.hard_staged;
         self.share_durable();
         synced.io
     }
@@ -624,6 +486,12 @@ impl Log {
         kept.expect("the log has the entry before the staged ones").0
     }
 
+    /// Term and vote as `hard.state` has them in all slots, not necessarily durably.
+    #[must_use]
+    pub fn written_hard_state(&self) -> HardState {
+        self.hard.written()
+    }
+
     /// The first index. One after the last if the log is empty.
     #[must_use]
     pub fn first(&self) -> Index {
@@ -645,14 +513,14 @@ impl Log {
     /// Saves the members as of the applied entry `at`, durably, unless they are saved already.
     ///
     /// # Errors
-    /// `Io`: the process must exit.
+    /// `Io`. The members are then staged for the next write.
     pub fn note_members(&mut self, at: LogId, membership: &[u8]) -> Result<(), StoreError> {
         let is_news = |noted: &NotedMembers| noted.membership != membership;
         if membership.is_empty() || !self.hard.members.as_ref().is_none_or(is_news) {
             return Ok(());
         }
         self.hard.members = Some(NotedMembers { at, membership: membership.to_vec() });
-        self.hard.save_at_once()
+        self.save_hard_state().inspect_err(|_| self.are_members_staged = true)
     }
 
     pub(super) fn note_rules(&mut self, index: Index, kind: EntryKind, payload: &[u8]) {

@@ -27,6 +27,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::SegmentFile;
+use super::active::ActiveSegment;
 use super::batches::Batches;
 use super::hard_state::SavedState;
 use super::reader::EntryTable;
@@ -36,7 +38,6 @@ use super::segment::{
     ALIGN, BATCH, HEADER, SEAL_SPACE, SECTOR, SegmentHeader, path_of, sequence_of,
 };
 use super::spare::is_spare;
-use super::{ActiveSegment, SegmentFile};
 use crate::disk::map::{AppendMap, Appender};
 use crate::disk::{Disk, FileKind, Region};
 use crate::error::StoreError;
@@ -56,7 +57,7 @@ pub(crate) struct RecoveredLog {
     pub(crate) segments: Vec<SegmentFile>,
     /// Segments that precede a reset of the log. Their entries are obsolete.
     superseded: Vec<SegmentFile>,
-    pub(crate) active: Option<ActiveSegment>,
+    pub(super) active: Option<ActiveSegment>,
     pub(crate) next_sequence: u64,
     pub(crate) next_position: u64,
     pub(crate) next_number: u32,
@@ -404,7 +405,7 @@ impl RecoveredLog {
         }
         appender.map().sync(from, (synced_to - from).max(1))?;
         self.keep(header, appender.map().clone(), number);
-        self.active = Some(ActiveSegment { header, appender, number });
+        self.active = Some(ActiveSegment::new(header, appender, number));
         Ok(())
     }
 }

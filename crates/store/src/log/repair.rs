@@ -6,14 +6,13 @@
 //! hash covers all entries up to this one. So copies are checked from the last to the first, each
 //! with its successor at hand.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Log;
+use super::append::Batch;
 use super::frame::{self, FrameHeader};
-use super::reader::{Damaged, EntryTable, FrameLocation};
-use super::segment::{ALIGN, BATCH, MARK, MARK_SPACE, REPAIR, SEAL_SPACE, SECTOR};
-use crate::disk::map::AppendMap;
+use super::reader::{Damaged, EntryTable};
+use super::segment::{ALIGN, BATCH, REPAIR};
 use crate::error::StoreError;
 use raft::types::{HardState, Index, LogId};
 
@@ -69,45 +68,64 @@ impl Log {
     /// Ignores the other frames, and stops at the first bytes that do not decode.
     ///
     /// # Errors
-    /// `Io`: the process must exit.
+    /// `Io`. No entry is repaired then.
     ///
     /// # Panics
     /// If entries are staged or a batch is being synced.
     pub fn repair(&mut self, frames: &[u8]) -> Result<u64, StoreError> {
-        assert!(self.syncing.is_none() && !self.has_staged(), "nothing else is being written");
         let proven = {
             let table = self.reader.lock();
             prove(&table, &offered(&table, frames))
         };
-        let Some((first, _)) = proven.first_key_value() else { return Ok(0) };
-        let first = *first;
-        let mut bytes = Vec::new();
+        self.write_copies(&proven)
+    }
+
+    /// Durably writes entries again that are corrupt on the disk and intact in memory, and returns
+    /// how many. They stay readable meanwhile. Ignores those that cannot be read.
+    ///
+    /// # Errors
+    /// As for [`Log::repair`].
+    ///
+    /// # Panics
+    /// As for [`Log::repair`].
+    pub fn rewrite(&mut self, indexes: &BTreeSet<Index>) -> Result<u64, StoreError> {
+        let read = |index: &Index| {
+            let (frames, _) = self.reader.frames(*index, *index, usize::MAX)?;
+            Some((*index, frames.concat()))
+        };
+        let frames: Vec<(Index, Vec<u8>)> = indexes.iter().filter_map(read).collect();
+        self.write_copies(&frames.iter().map(|(index, frame)| (*index, &frame[..])).collect())
+    }
+
+    /// Durably appends verified copies of entries, and reads these entries there from now on.
+    fn write_copies(&mut self, copies: &BTreeMap<Index, &[u8]>) -> Result<u64, StoreError> {
+        assert!(self.syncing.is_none() && !self.has_staged(), "nothing else is being written");
+        let Some((&first, _)) = copies.first_key_value() else { return Ok(0) };
+        let mut frames = Vec::new();
         let mut starts = Vec::new();
-        for (index, copy) in &proven {
-            starts.push((*index, bytes.len() as u64));
-            bytes.extend_from_slice(copy);
+        for (index, copy) in copies {
+            starts.push((*index, frames.len()));
+            frames.extend_from_slice(copy);
         }
         let behind = self.reader.lock().last().next();
-        self.ensure_space(behind, bytes.len() as u64 + BATCH as u64 + ALIGN)?;
-        let count = u32::try_from(starts.len()).expect("far fewer than bytes");
+        self.ensure_space(behind, frames.len() as u64 + BATCH as u64 + ALIGN)?;
         // The copies do not follow each other, so there is no entry before them.
-        let (offset, at) = self.append_batch(first, None, count, REPAIR, &bytes)?;
-        let active = self.active.as_ref().expect("room was made");
-        let (map, number) = (active.appender.map().clone(), active.number);
-        map.sync(offset, map.written() - offset)?;
+        let batch =
+            Batch { first, prev_chain: None, count: copies.len(), flags: REPAIR, frames: &frames };
+        let appended = self.append(&[batch])?;
+        appended.sync()?;
         self.synced = self.position();
         {
             let mut table = self.table_mut();
             for (index, start) in starts {
-                let eighths = u32::try_from((at + start) / 8).expect("segments are small");
-                table.repair(index, FrameLocation { segment: number, eighths });
+                table.repair(index, appended.location(start));
             }
         }
-        for copy in proven.values().filter_map(|copy| frame::decode(copy).ok()) {
+        for copy in copies.values().filter_map(|copy| frame::decode(copy).ok()) {
             self.note_rules(copy.id.index, copy.kind, copy.payload);
         }
         self.count_damaged();
-        Ok(u64::from(count))
+        Ok(copies.len() as u64)
     }
 
     /// Stages an empty batch as proof that the batch before it was durable. Without it, later
@@ -126,24 +144,6 @@ impl Log {
     pub fn stage_needed_proof(&mut self) -> bool {
         self.mark_staged |= self.has_zero_sector;
         std::mem::take(&mut self.has_zero_sector)
-    }
-
-    /// Writes two empty batches. The second one is in the next sector, because the sector with the
-    /// end of the last entry may be the one that gets damaged. If they do not fit, seals the
-    /// segment, which proves the same.
-    pub(crate) fn write_mark(&mut self) -> Result<Option<(Arc<AppendMap>, u64, u64)>, StoreError> {
-        let Some(active) = &self.active else { return Ok(None) };
-        let map = active.appender.map().clone();
-        if map.written() + MARK_SPACE + SEAL_SPACE > map.len() {
-            self.seal()?;
-            return Ok(None);
-        }
-        let front = map.written().next_multiple_of(ALIGN) + BATCH as u64;
-        let fill = usize::try_from(front.next_multiple_of(SECTOR) - front).expect("below a sector");
-        let offset = self.append_empty(MARK, &vec![0xff; fill])?;
-        self.append_empty(MARK, &[])?;
-        let len = map.written() - offset;
-        Ok(Some((map, offset, len)))
     }
 
     /// Term and vote, including staged changes.
@@ -177,11 +177,11 @@ impl Log {
     /// Records durably that no acknowledged entry is missing any more.
     ///
     /// # Errors
-    /// `Io`: the process must exit.
+    /// `Io`. The record is then staged for the next write.
     pub fn end_amnesia(&mut self) -> Result<(), StoreError> {
         self.hard.saved.amnesia = None;
         self.note_durable();
-        self.hard.save_at_once()
+        self.save_hard_state()
     }
 }
 

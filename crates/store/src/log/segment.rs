@@ -45,9 +45,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::checksum::{crc32c, crc32c_append};
-use crate::disk::map::AppendMap;
+use crate::disk::draft::write_draft;
 use crate::disk::{Disk, FileKind, Region, grow_with_zeros};
-use crate::error::{StoreError, is_no_space};
+use crate::error::StoreError;
 use crate::identity::Identity;
 use raft::types::{ClusterId, Index, LogId, NodeId, Term};
 
@@ -213,31 +213,25 @@ impl SegmentHeader {
         region.sync(0, bytes.len() as u64)
     }
 
-    /// Creates the segment with this header, `len` bytes long, durably.
-    pub(crate) fn create(
+    /// The temporary name of the segment with this header.
+    pub(crate) fn draft_path(&self, dir: &Path) -> PathBuf {
+        path_of(dir, self.sequence).with_extension("tmp")
+    }
+
+    /// Creates the segment with this header under its temporary name, `len` bytes long, and syncs it.
+    pub(crate) fn create_draft(
         &self,
         disk: &dyn Disk,
         dir: &Path,
         len: u64,
-    ) -> Result<AppendMap, StoreError> {
-        let path = path_of(dir, self.sequence);
-        let draft = path.with_extension("tmp");
-        if disk.open(&draft, FileKind::Log, len)?.is_some() {
-            disk.remove(&draft)?;
-        }
-        let region = disk.create(&draft, FileKind::Log, len)?;
-        let written = region.write_at(0, &self.encode());
-        let written = written.and_then(|()| grow_with_zeros(&*region, len));
-        if written.as_ref().is_err_and(is_no_space) {
-            // Remove the partial file so that it does not use up the remaining disk space.
-            drop(region);
-            disk.remove(&draft)?;
-            return Err(written.expect_err("just seen"));
-        }
-        written?;
-        disk.rename(&draft, &path)?;
-        disk.sync_dir(dir)?;
-        Ok(AppendMap::sealed(region))
+    ) -> Result<Box<dyn Region>, StoreError> {
+        let draft = self.draft_path(dir);
+        write_draft(disk, &draft, || {
+            let region = disk.create(&draft, FileKind::Log, len)?;
+            region.write_at(0, &self.encode())?;
+            grow_with_zeros(&*region, len)?;
+            Ok(region)
+        })
     }
 }
 

@@ -9,28 +9,30 @@ impl Log {
     /// damage as corruption instead of a torn write.
     ///
     /// # Errors
-    /// `Io`: the process must exit.
+    /// `Io`. The next recovery then treats the shutdown as a crash.
     pub fn mark_clean(&mut self) -> Result<(), StoreError> {
         assert!(self.syncing.is_none() && !self.has_staged(), "everything is durable");
-        self.record_commit()?;
+        match self.record_commit() {
+            Err(error) if is_no_space(&error) || error.is_about_path() => {}
+            recorded => recorded?,
+        }
+        if let Some(active) = &mut self.active {
+            active.clear_leftovers()?;
+        }
         self.hard.saved.clean = true;
         self.note_durable();
-        self.hard.save()
+        self.save_hard_state().inspect_err(|_| self.hard.saved.clean = false)
     }
 
     /// Makes the commit index durable. Entries are committed after their batch is written, so this
-    /// takes another batch. Does nothing if that needs a new segment and none can be created.
+    /// takes another batch.
     fn record_commit(&mut self) -> Result<(), StoreError> {
         if self.commit <= self.written_commit {
             return Ok(());
         }
         let next = self.reader.lock().last().next();
-        match self.ensure_space(next, MARK_SPACE) {
-            Err(error) if is_no_space(&error) || error.is_about_path() => return Ok(()),
-            result => result?,
-        }
-        let (map, offset, len) = self.write_mark()?.expect("the segment has room for a mark");
-        map.sync(offset, len)?;
+        self.ensure_space(next, MARK_SPACE)?;
+        self.write_mark()?.expect("the segment has room for a mark").sync()?;
         self.synced = self.position();
         Ok(())
     }

@@ -5,15 +5,15 @@
 //! the log needs a segment, the spare gets a header and the name of a segment. Spares of an earlier
 //! process are removed at the start, because it is unknown what was written to them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Log;
-use super::segment::{SegmentHeader, path_of};
-use crate::disk::map::AppendMap;
+use super::segment::SegmentHeader;
+use crate::disk::draft::{abandon, publish, write_draft};
 use crate::disk::throttle::{Throttle, grow_in_steps};
-use crate::disk::{Disk, FileKind, grow_with_zeros};
-use crate::error::{StoreError, is_no_space};
+use crate::disk::{Disk, FileKind, Region, grow_with_zeros, parent};
+use crate::error::{StoreError, unless_full};
 
 /// Spares to keep ready.
 const KEPT: usize = 2;
@@ -78,27 +78,16 @@ impl SpareJob {
 
     fn create(&self, throttle: &dyn Throttle) -> Result<Option<Spare>, StoreError> {
         let draft = self.path.with_extension("tmp");
-        let dir = crate::disk::parent(&self.path);
-        if self.disk.free_bytes(&dir).is_some_and(|free| free < self.len) {
+        let disk = &*self.disk;
+        if disk.free_bytes(&parent(&self.path)).is_some_and(|free| free < self.len) {
             return Ok(None);
         }
-        let region = match self.disk.create(&draft, FileKind::Log, self.len) {
-            Err(error) if is_no_space(&error) => return Ok(None),
-            created => created?,
-        };
-        let grow = |len| grow_with_zeros(&*region, len);
-        if let Err(error) = grow_in_steps(&throttle, 0, self.len, grow) {
-            if !is_no_space(&error) {
-                return Err(error);
-            }
-            drop(region);
-            self.disk.remove(&draft)?;
-            return Ok(None);
-        }
-        drop(region);
-        self.disk.rename(&draft, &self.path)?;
-        self.disk.sync_dir(&dir)?;
-        Ok(Some(Spare { path: self.path.clone(), len: self.len }))
+        let written = write_draft(disk, &draft, || {
+            let region = disk.create(&draft, FileKind::Log, self.len)?;
+            grow_in_steps(&throttle, 0, self.len, |len| grow_with_zeros(&*region, len))
+        });
+        let published = unless_full(written.and_then(|()| publish(disk, &draft, &self.path)))?;
+        Ok(published.map(|()| Spare { path: self.path.clone(), len: self.len }))
     }
 }
 
@@ -119,7 +108,7 @@ impl Log {
 
     fn is_half_full(&self) -> bool {
         self.active.as_ref().is_some_and(|active| {
-            let map = active.appender.map();
+            let map = active.map();
             map.written() > map.len() / 2
         })
     }
@@ -137,40 +126,27 @@ impl Log {
         self.spares.ready.extend(done.made);
     }
 
-    /// The file for a new segment of at least `len` bytes: a spare if one is long enough.
-    pub(crate) fn segment_file(
+    /// The draft of a new segment of at least `len` bytes: a spare if one is long enough.
+    pub(super) fn draft_file(
         &mut self,
         header: &SegmentHeader,
         len: u64,
-    ) -> Result<AppendMap, StoreError> {
-        let dir = &self.options.dir;
+    ) -> Result<Box<dyn Region>, StoreError> {
+        let (disk, dir) = (&*self.disk, &self.options.dir);
         let fits = self.spares.ready.iter().position(|spare| spare.len >= len);
-        let Some(index) = fits else { return header.create(&*self.disk, dir, len) };
+        let Some(index) = fits else { return header.create_draft(disk, dir, len) };
+        let draft = header.draft_path(dir);
+        disk.rename(&self.spares.ready[index].path, &draft)?;
         let spare = self.spares.ready.swap_remove(index);
-        adopt(&*self.disk, dir, header, &spare)
+        let vanished = || StoreError::Invalid {
+            file: draft.display().to_string(),
+            why: "a spare segment vanished; no other process may change this directory".into(),
+        };
+        // This process has synced the zeros. Appends are quicker if their pages are in the cache.
+        let region = disk.open_proven(&draft, FileKind::Log, spare.len)?.ok_or_else(vanished)?;
+        header.write(&*region).map_err(|error| abandon(disk, &draft, error))?;
+        Ok(region)
     }
-}
-
-/// Turns a spare into the segment with this header.
-fn adopt(
-    disk: &dyn Disk,
-    dir: &Path,
-    header: &SegmentHeader,
-    spare: &Spare,
-) -> Result<AppendMap, StoreError> {
-    let path = path_of(dir, header.sequence);
-    let draft = path.with_extension("tmp");
-    disk.rename(&spare.path, &draft)?;
-    let vanished = || StoreError::Invalid {
-        file: draft.display().to_string(),
-        why: "a spare segment vanished; no other process may change this directory".into(),
-    };
-    // This process has synced the zeros. Appends are quicker if their pages are in the cache.
-    let region = disk.open_proven(&draft, FileKind::Log, spare.len)?.ok_or_else(vanished)?;
-    header.write(&*region)?;
-    disk.rename(&draft, &path)?;
-    disk.sync_dir(dir)?;
-    Ok(AppendMap::sealed(region))
 }
 
 /// Is this the name of a spare?

@@ -6,6 +6,7 @@
 //! early.
 
 mod damage;
+mod io_errors;
 mod shutdown;
 
 use std::path::{Path, PathBuf};
@@ -252,7 +253,11 @@ impl Run {
             Step::Spare => {
                 while let Some(job) = self.log().spare_wanted() {
                     let done = job.run(&Unthrottled)?;
+                    let is_made = done.is_made();
                     self.log().spare_ready(done);
+                    if !is_made {
+                        break;
+                    }
                 }
             }
             Step::Reopen { clean } => {

@@ -2,8 +2,9 @@
 //! a failed sync is not taken for a full disk.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
 use std::time::Duration;
 
 use raft::message::IoToken;
@@ -13,11 +14,13 @@ use store::{
     Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError, Throttle, Tree,
     Unthrottled, is_no_space,
 };
-use testing::{Rng, SimDisk, patterned};
+use testing::{Errno, IoFault, Rng, SimDisk, Stored, Survival, Then, patterned};
 
 const IDENTITY: Identity = Identity { cluster: ClusterId(7), node: NodeId(1), incarnation: 1 };
 /// The rules of the classic layout and of the compact one.
 const LAYOUTS: [Rules; 2] = [Rules::FIRST, Rules(7)];
+const FULL_ONCE: IoFault =
+    IoFault { errno: Errno::NoSpace, stored: Stored::Half, then: Then::Works };
 
 /// Waits a few times, then there is room, or the node stops.
 #[derive(Debug)]
@@ -189,16 +192,62 @@ fn changes_in_the_compact_layout_fit_a_small_reserve() {
 
 #[test]
 fn a_failed_sync_is_not_waited_out() {
-    let disk = SimDisk::new(1);
-    let mut db = open(Arc::new(disk.clone()));
-    fill(&mut db, Rules(7), 1, 100);
-    let job = db.begin_checkpoint().unwrap().unwrap();
-    disk.fail_at(disk.sync_count());
-    let throttle = Waiting::new(&disk, 1, true);
-    // The simulated disk says that it is full, as delayed allocation does.
-    let error = job.run_throttled(&throttle).unwrap_err();
-    assert!(!is_no_space(&error), "{error}");
-    assert_eq!(throttle.waits.load(Ordering::Relaxed), 0);
+    let mut failed_syncs = 0;
+    for calls in 0.. {
+        let disk = SimDisk::new(1);
+        let mut db = open(Arc::new(disk.clone()));
+        fill(&mut db, Rules(7), 1, 100);
+        let job = db.begin_checkpoint().unwrap().unwrap();
+        // A sync reports a full disk if the file system delays allocation.
+        disk.begin_fault(FULL_ONCE, calls);
+        let throttle = Waiting::new(&disk, 1, true);
+        let result = job.run_throttled(&throttle);
+        let Some(call) = disk.failed_call() else { break };
+        if call.action == "msync" {
+            assert!(!is_no_space(&result.unwrap_err()));
+            assert_eq!(throttle.waits.load(Ordering::Relaxed), 0);
+            failed_syncs += 1;
+        }
+    }
+    assert_eq!(failed_syncs, 2, "that of the pages, and that of the meta page");
+}
+
+/// Promises new rules while a checkpoint waits for space, as the node's thread may.
+#[derive(Debug)]
+struct Promising(Arc<Mutex<Db>>);
+
+impl Throttle for Promising {
+    fn rest(&self, _: Duration) {}
+
+    fn sync_every(&self) -> u64 {
+        u64::MAX
+    }
+
+    fn wait_for_space(&self) -> bool {
+        let (done, promised) = mpsc::channel();
+        let db = Arc::clone(&self.0);
+        thread::spawn(move || done.send(db.lock().unwrap().promise(Rules(8))));
+        let result = promised.recv_timeout(Duration::from_secs(120));
+        result.expect("the checkpoint holds no lock while it waits").is_ok()
+    }
+}
+
+#[test]
+fn a_waiting_checkpoint_neither_blocks_nor_undoes_a_promise() {
+    for calls in 0.. {
+        let disk = SimDisk::new(1);
+        let mut db = open(Arc::new(disk.clone()));
+        fill(&mut db, Rules(7), 1, 100);
+        let job = db.begin_checkpoint().unwrap().unwrap();
+        disk.begin_fault(FULL_ONCE, calls);
+        let result = job.run_at(&Promising(Arc::new(Mutex::new(db))));
+        let Some(call) = disk.failed_call() else { break };
+        if call.action == "pwrite" {
+            result.unwrap();
+            let db = open(Arc::new(disk.image(Survival::None)));
+            assert_eq!((db.promised(), db.check().unwrap().entries), (Rules(8), 100));
+        }
+    }
 }
 
 #[test]

@@ -195,6 +195,7 @@ impl Sim {
                 Answer::Defragmented(Ok(_)) => self.report.compactions += 1,
                 Answer::Defragmented(Err(DefragError::Busy | DefragError::Superseded)) => {}
                 Answer::Defragmented(Err(DefragError::Damaged(_))) if self.plan.rot => {}
+                Answer::Defragmented(Err(DefragError::NoSpace)) if self.plan.io_faults => {}
                 other => self.wrong = Some(format!("a compaction ended in {other:?}")),
             },
             Wait::Change { joins } => match answer {

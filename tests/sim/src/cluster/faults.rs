@@ -148,6 +148,7 @@ impl Sim {
             self.crash(node)?;
         }
         let it = &self.nodes[node];
+        it.disk.end_fault();
         let options = nodes::db_options();
         let identity = Identity { cluster: ClusterId(7), node: it.id, incarnation: 1 };
         let changed = Db::open(Arc::new(it.disk.clone()), options, identity).and_then(|mut db| {
@@ -216,6 +217,7 @@ impl Sim {
         for node in 0..self.nodes.len() {
             self.nodes[node].disk.stop_after(u64::MAX);
             self.nodes[node].disk.fail_at(u64::MAX);
+            self.nodes[node].disk.end_fault();
             if self.nodes[node].paused {
                 self.resume(node)?;
             }

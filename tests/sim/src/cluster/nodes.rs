@@ -233,9 +233,13 @@ impl Sim {
         }
     }
 
-    /// The store of a node gave up. Only a planned stop of its disk may cause that.
+    /// The store of a node gave up. Only a planned failure of its disk may cause that, and not one
+    /// that it could have waited out.
     pub(super) fn failed(&mut self, node: usize, error: &StoreError) -> Result<(), Violation> {
         match error {
+            _ if store::is_no_space(error) => {
+                Err(Violation(format!("a full disk ends {}: {error}", self.nodes[node].id)))
+            }
             // After a failed sync the process must end; sometimes the machine goes on.
             StoreError::Io { .. } if self.rng.below(2) == 0 => self.kill(node),
             StoreError::Io { .. } => self.crash(node),
@@ -269,6 +273,7 @@ impl Sim {
         event: Option<Event<Wait>>,
         half: Half,
     ) -> Result<(), Violation> {
+        self.report_disk_space(node);
         let mut work = Actions::default();
         let wall_ms = true_wall_ms(self.now).strict_add_signed(self.nodes[node].skew_ms);
         let now = Now { wall_ms, mono_us: self.now * TICK_US / self.nodes[node].tick_us };
@@ -507,8 +512,11 @@ impl Sim {
             Happening::SnapshotSent { node: from, lifetime: from_life, to, installed: None };
         // Its header would say so, and be refused.
         let is_too_new = pinned.state().rules > self.nodes[node].rules;
+        // A real node keeps the file locked until the core has responded, which a full disk delays.
+        let is_locked = self.plan.io_faults && !self.nodes[node].receiving.is_empty();
         if self.nodes[node].core.is_none()
             || self.cut[from][node]
+            || is_locked
             || is_too_new
             || !self.roster_admits(node, from)?
         {
@@ -522,7 +530,6 @@ impl Sim {
         }
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[node].disk.clone());
         let path = store::db::unfinished(&db_path());
-        drop(disk.remove(&path));
         let identity = Identity { cluster: ClusterId(7), node: to, incarnation: 1 };
         let received = (|| {
             let mut receiver = Receiver::create(disk, &path, identity, 32 << 20)?;
@@ -551,7 +558,7 @@ impl Sim {
             }
             Err(error) => {
                 self.later(10_000, failed);
-                self.failed(node, &error)
+                if store::is_no_space(&error) { Ok(()) } else { self.failed(node, &error) }
             }
         }
     }

@@ -130,8 +130,19 @@ impl Handle {
             let (chunks, received) = mpsc::channel(AHEAD);
             let writing = tasks::spawn_blocking(move || write(incoming, received));
             let whole = pump(begun, body, chunks, ended).await;
-            let incoming = match writing.await.map_err(|_| stopped())?.map_err(PeerError::from) {
-                Ok(incoming) => incoming,
+            let written = writing.await.map_err(|_| stopped())?;
+            let finished = match (written, whole) {
+                (Ok(incoming), Err(why)) => {
+                    file.kept = Some(incoming);
+                    return Err(PeerError::Malformed(why.into()));
+                }
+                (Ok(incoming), Ok(())) => {
+                    tasks::spawn_blocking(|| incoming.finish()).await.map_err(|_| stopped())?
+                }
+                (Err(error), _) => Err(error),
+            };
+            match finished.map_err(PeerError::from) {
+                Ok(snapshot) => this.install(snapshot).await,
                 Err(why) => {
                     file.is_full = why == PeerError::NoSpace;
                     if file.is_full {
@@ -139,15 +150,9 @@ impl Handle {
                     }
                     // Free the space for the log.
                     discard(&*this.shared.disk, &file.path).map_err(IncomingError::Store)?;
-                    return Err(why);
+                    Err(why)
                 }
-            };
-            if let Err(why) = whole {
-                file.kept = Some(incoming);
-                return Err(PeerError::Malformed(why.into()));
             }
-            let finishing = tasks::spawn_blocking(move || incoming.finish());
-            this.install(finishing.await.map_err(|_| stopped())??).await
         });
         install.await.map_err(|_| stopped())?
     }

@@ -31,6 +31,8 @@ pub(crate) struct ForeignClusters {
     last: Mutex<Option<Instant>>,
     /// Whether this node has stopped serving clients.
     isolated: AtomicBool,
+    /// Whether the marker file of that isolation could not be written, for example on a full disk.
+    is_unsaved: AtomicBool,
 }
 
 impl ForeignClusters {
@@ -51,6 +53,7 @@ impl ForeignClusters {
             access,
             last: Mutex::default(),
             isolated,
+            is_unsaved: AtomicBool::new(false),
         })
     }
 
@@ -72,19 +75,27 @@ impl ForeignClusters {
         let (settings, access) = (&self.config.cluster, &self.access);
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
         // Without authentication between nodes, any client could stop this node.
-        if is_told || !access.current().knows_nodes() || self.isolated.swap(true, Ordering::AcqRel)
-        {
+        if is_told || !access.current().knows_nodes() {
             return;
         }
         let id = cluster.to_string();
-        telemetry::log!(
-            ERROR,
-            "this node bootstrapped a single-node cluster, but other nodes expect it as a \
-             member of cluster {id}, so it rejects all requests: if its volume is not \
-             mounted, stop the node and mount it"
-        );
-        if let Err(error) = self.dir.write(Marker::Claimed, id.as_bytes()) {
-            telemetry::log!(ERROR, %error, "cannot persist this state; it will be lost at a restart");
+        let is_new = !self.isolated.swap(true, Ordering::AcqRel);
+        if is_new {
+            telemetry::log!(
+                ERROR,
+                "this node bootstrapped a single-node cluster, but other nodes expect it as a \
+                 member of cluster {id}, so it rejects all requests: if its volume is not \
+                 mounted, stop the node and mount it"
+            );
+        }
+        // The peer's next packet retries.
+        if (is_new || self.is_unsaved.swap(false, Ordering::AcqRel))
+            && let Err(error) = self.dir.write(Marker::Claimed, id.as_bytes())
+        {
+            self.is_unsaved.store(true, Ordering::Release);
+            if is_new {
+                telemetry::log!(ERROR, %error, "cannot persist this state yet; a restart would lose it");
+            }
         }
     }
 

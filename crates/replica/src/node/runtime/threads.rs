@@ -464,11 +464,11 @@ impl NodeLoop {
         Ok(remaining)
     }
 
-    /// Publishes the log's disk space state to the other threads.
+    /// Publishes the core's disk space state to the other threads.
     fn publish_disk_space(&self) {
         let throttle = &self.context.throttle;
         throttle.spare(!self.core.log().lacks_spare());
-        throttle.segment(!self.core.log_waits_for_space());
+        throttle.core_writes(!self.core.waits_for_space());
         throttle.lead_although_full(self.core.must_lead_although_full());
     }
 

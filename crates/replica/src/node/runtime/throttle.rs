@@ -49,8 +49,8 @@ pub(crate) struct DiskThrottle {
     no_spare: AtomicBool,
     /// There was no space for a snapshot that the leader sent.
     no_snapshot: AtomicBool,
-    /// There was no space to continue the log at all.
-    no_segment: AtomicBool,
+    /// The core waits for disk space, usually to continue the log.
+    core_waits: AtomicBool,
     /// Locked while the file and the next two flags change, so that they agree.
     reserve: Option<Mutex<Reserve>>,
     /// The reserve file is allocated.
@@ -72,7 +72,7 @@ impl DiskThrottle {
             no_space: AtomicBool::new(false),
             no_spare: AtomicBool::new(false),
             no_snapshot: AtomicBool::new(false),
-            no_segment: AtomicBool::new(false),
+            core_waits: AtomicBool::new(false),
             reserve: reserve.map(Mutex::new),
             has_reserve: AtomicBool::new(false),
             no_reserve: AtomicBool::new(false),
@@ -97,7 +97,7 @@ impl DiskThrottle {
     /// Is the disk too full for a checkpoint, the log, a snapshot of the leader or the reserve?
     pub(crate) fn no_space(&self) -> bool {
         let all =
-            [&self.no_space, &self.no_spare, &self.no_snapshot, &self.no_segment, &self.no_reserve];
+            [&self.no_space, &self.no_spare, &self.no_snapshot, &self.core_waits, &self.no_reserve];
         all.iter().any(|lacks| lacks.load(Ordering::Relaxed))
     }
 
@@ -114,7 +114,7 @@ impl DiskThrottle {
     /// Whether a writer is blocked even though the reserve is used up. Then not even a deletion can
     /// be made durable.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.no_space.load(Ordering::Relaxed) || self.no_segment.load(Ordering::Relaxed)
+        self.no_space.load(Ordering::Relaxed) || self.core_waits.load(Ordering::Relaxed)
     }
 
     /// Whether to reject writes that need space. `size` and `live` are the database file's total
@@ -135,15 +135,16 @@ impl DiskThrottle {
         self.must_lead.store(must, Ordering::Relaxed);
     }
 
-    /// Records whether the log had space to continue. If not, releases the reserve.
-    pub(crate) fn segment(&self, is_made: bool) {
+    /// Records whether the core had space for its writes. Releases the reserve when it begins to wait.
+    pub(crate) fn core_writes(&self, has_space: bool) {
+        let begins_to_wait = !has_space && !self.core_waits.load(Ordering::Relaxed);
         note(
-            &self.no_segment,
-            is_made,
-            "disk space is available again: resuming log writes",
-            "the disk is full: the log waits for space",
+            &self.core_waits,
+            has_space,
+            "disk space is available again: resuming writes",
+            "the disk is full: writes wait for space",
         );
-        if !is_made {
+        if begins_to_wait {
             self.use_reserve();
         }
     }

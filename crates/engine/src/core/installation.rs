@@ -1,0 +1,148 @@
+//! Installs a received snapshot, which replaces the database and often the log.
+//!
+//! Everything that needs disk space comes before the database is renamed into place. So a full disk
+//! leaves both as they were, and the installation is repeated later. If the process ends after the
+//! rename, the next start completes the installation (`open.rs`).
+
+use std::path::Path;
+
+use super::Core;
+use super::full_disk::Work;
+use crate::messages::{Actions, Answer, Arrived, Garbage};
+use crate::write::WriteError;
+use raft::message::Input;
+use raft::types::{Index, LogId};
+use store::db::discard;
+use store::{Db, PendingInstall, StoreError, unless_full};
+
+impl<W> Core<W> {
+    /// Keeps a snapshot for [`Core::install_arrived`], in place of one that Raft has not accepted.
+    pub(super) fn snapshot_arrived(&mut self, arrived: Arrived<W>, actions: &mut Actions<W>) {
+        let rejected =
+            if self.is_installing { Some(arrived) } else { self.arrived.replace(arrived) };
+        actions.answers.extend(rejected.map(|it| (it.waiter, Answer::Installed(None))));
+    }
+
+    /// Installs a received snapshot as soon as no job is running, because log and database change
+    /// together.
+    pub(super) fn install_arrived(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        if self.arrived.is_none()
+            || self.syncing
+            || self.checkpoints.is_running()
+            || self.log.has_staged()
+            || !self.may_try(Work::Installation)
+        {
+            return Ok(());
+        }
+        let is_displaced = self.check_displaced();
+        if is_displaced && self.is_installing {
+            return Ok(());
+        }
+        let Some(arrived) = self.arrived.take() else { return Ok(()) };
+        if is_displaced || !self.is_installing && !self.accept(&arrived, actions)? {
+            if !is_displaced {
+                unless_full(discard(&*self.disk, &arrived.path))?;
+            }
+            actions.answers.push((arrived.waiter, Answer::Installed(None)));
+            return Ok(());
+        }
+        let last = arrived.meta.last;
+        let replaced =
+            self.replace_files(PendingInstall { last, chain: arrived.chain }, &arrived.path);
+        let old = self.attempted(Work::Installation, replaced)?;
+        // Log and database agree, whether both were replaced or neither.
+        unless_full(self.log.end_install())?;
+        let Some(old) = old else {
+            self.arrived = Some(arrived);
+            return Ok(());
+        };
+        actions.garbage.push(Garbage::Db(Box::new(old)));
+        let Arrived { waiter, meta, .. } = arrived;
+        let is_newer = std::mem::take(&mut self.is_installing);
+        if is_newer {
+            self.forget_uncommitted_start_time();
+            self.commit = self.commit.max(last.index);
+        }
+        self.continue_after(last, actions)?;
+        actions.answers.push((waiter, Answer::Installed(Some(last))));
+        if is_newer {
+            return self.step_raft(Input::SnapshotInstalled { meta }, actions);
+        }
+        self.step_raft(Input::StateRestored { meta }, actions)?;
+        self.report_health(actions)?; // damaged entries that the snapshot covers no longer matter
+        if last.index > self.raft.applied() {
+            self.step_raft(Input::Applied { index: last.index }, actions)?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether to install a snapshot. Sets `is_installing` if Raft asks for that.
+    fn accept(
+        &mut self,
+        arrived: &Arrived<W>,
+        actions: &mut Actions<W>,
+    ) -> Result<bool, StoreError> {
+        let Arrived { from, term, ref meta, ref path, .. } = *arrived;
+        if !self.disk.exists(path)? {
+            return Ok(false); // a quarantine has reused the name for its empty database
+        }
+        if unless_full(self.db.prepare_install(path))?.is_none() {
+            return Ok(false); // the file is gone, and the leader sends it again
+        }
+        if self.health.stateless && meta.last.index <= self.raft.commit() {
+            // It replaces a lost database, and the log continues from it, so Raft has nothing to
+            // decide. If it ends before the first entry of the log, the next one will be newer.
+            return Ok(self.has_entry(meta.last));
+        }
+        if from == self.us.node {
+            // This node salvaged the database itself, but has received a snapshot meanwhile.
+            return Ok(false);
+        }
+        self.effects().install = None;
+        self.step_raft(Input::SnapshotReceived { from, term, meta: meta.clone() }, actions)?;
+        self.is_installing = self.effects().install.take().flatten().is_some();
+        Ok(self.is_installing)
+    }
+
+    fn has_entry(&self, id: LogId) -> bool {
+        self.reader.term_at(id.index) == Some(id.term)
+    }
+
+    /// Replaces the database with the file `path`, and the log unless it continues from there. Returns
+    /// the old database.
+    fn replace_files(&mut self, install: PendingInstall, path: &Path) -> Result<Db, StoreError> {
+        let PendingInstall { last, chain } = install;
+        let reset =
+            (!self.has_entry(last)).then(|| self.log.prepare_reset(last, chain)).transpose()?;
+        self.log.begin_install(install)?;
+        let old = self.db.finish_install(path)?;
+        if let Some(reset) = reset {
+            self.log.finish_reset(reset)?;
+        }
+        Ok(old)
+    }
+
+    /// Adopts the state of the installed database, which ends with the entry `last`.
+    fn continue_after(&mut self, last: LogId, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.applied = last.index;
+        self.health.stateless = false;
+        self.health.condemned = None;
+        self.time_ms = self.time_ms.max(self.db.state().time_ms);
+        self.clock.hear(self.time_ms);
+        self.note_members()?;
+        actions.measured.installed = true;
+        self.answer_skipped(last.index, actions);
+        Ok(())
+    }
+
+    /// Answers the proposals that wait for entries covered by a snapshot. It is unknown whether the
+    /// snapshot contains them.
+    fn answer_skipped(&mut self, last: Index, actions: &mut Actions<W>) {
+        while self.proposals.front().is_some_and(|first| first.id.index <= last) {
+            let jumped = self.proposals.pop_front().expect("just seen");
+            actions
+                .answers
+                .push((jumped.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Calls that change or sync a file fail, as on a full copy-on-write file system or a broken disk.
+//!
+//! Members hold the same data, so often all disks fill at once. A node may exit only with an error
+//! that cannot be retried: see [`Sim::failed`].
+
+use testing::{IoFault, SimDisk};
+
+use super::{Happening, Sim};
+
+/// What the faults have met.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct IoFaultReport {
+    failed_writes: u64,
+    failed_syncs: u64,
+    failed_name_changes: u64,
+    /// Steps that ended while a leader, or a node without a leader, waited for space.
+    waiting_leaders: u64,
+    waiting_elections: u64,
+}
+
+impl IoFaultReport {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.failed_writes += other.failed_writes;
+        self.failed_syncs += other.failed_syncs;
+        self.failed_name_changes += other.failed_name_changes;
+        self.waiting_leaders += other.waiting_leaders;
+        self.waiting_elections += other.waiting_elections;
+    }
+
+    pub(crate) fn assert_exercised(&self, seeds: u64) {
+        assert!(self.failed_writes > seeds / 2, "writes failed: {self:?}");
+        assert!(self.failed_syncs > seeds / 4, "so did syncs: {self:?}");
+        assert!(self.failed_name_changes > seeds / 20, "and changes of names: {self:?}");
+        assert!(self.waiting_leaders > seeds, "leaders waited for space: {self:?}");
+        assert!(self.waiting_elections > seeds, "and so did elections: {self:?}");
+    }
+}
+
+impl Sim {
+    pub(super) fn begin_io_fault(&mut self) {
+        if !self.chaos {
+            return;
+        }
+        let next = 200_000 + self.rng.below(1_500_000);
+        self.later(next, Happening::IoFault);
+        let fault = IoFault::draw(&mut self.rng);
+        let is_everywhere = fault.is_full_disk() && self.rng.below(3) == 0;
+        let running: Vec<usize> = (0..self.nodes.len()).filter(|it| self.is_running(*it)).collect();
+        let chosen = self.rng.index(running.len().max(1));
+        for (place, node) in running.into_iter().enumerate() {
+            if is_everywhere || place == chosen {
+                let disk = self.nodes[node].disk.clone();
+                disk.begin_fault(fault, self.rng.below(16));
+                let longest = if self.rng.below(2) == 0 { 200_000 } else { 2_000_000 };
+                let length = 20_000 + self.rng.below(longest);
+                self.later(length, Happening::EndIoFault { disk });
+            }
+        }
+    }
+
+    pub(super) fn end_io_fault(&mut self, disk: &SimDisk) {
+        disk.end_fault();
+        let report = &mut self.report.io_faults;
+        match disk.failed_call().map(|call| call.action) {
+            Some("pwrite") => report.failed_writes += 1,
+            Some("msync" | "fsync") => report.failed_syncs += 1,
+            Some(_) => report.failed_name_changes += 1,
+            None => {}
+        }
+    }
+
+    /// Tells a core whether its disk is full, as the threads around it do before each step.
+    pub(super) fn report_disk_space(&mut self, node: usize) {
+        let Some(core) = &mut self.nodes[node].core else { return };
+        let is_waiting = core.waits_for_space();
+        core.set_full(is_waiting || core.log().lacks_spare());
+        let report = &mut self.report.io_faults;
+        report.waiting_leaders += u64::from(is_waiting && core.raft().is_leader());
+        report.waiting_elections += u64::from(is_waiting && core.raft().leader().is_none());
+    }
+}
