@@ -11,7 +11,6 @@ use serde_json::json;
 use crate::skip::require;
 use crate::support::etcd::{Http2, gateway};
 use crate::support::process::{Client, Cluster, Node, metric, wait};
-use crate::support::programs::isolated;
 use crate::support::timing::no_pauses;
 
 /// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
@@ -48,17 +47,8 @@ fn stop_with_checkpoint(node: &mut Node) {
 /// The disk is slow while the file `slow` exists.
 fn restart_on_slow_disk(node: &mut Node) {
     stop_with_checkpoint(node);
-    use_slow_disk(node);
+    node.preload(SLOW_DISK);
     node.start();
-}
-
-fn use_slow_disk(node: &mut Node) {
-    fs::write(node.dir.join("slow.c"), SLOW_DISK).expect("a file");
-    let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
-    assert!(
-        isolated("cc").args(arguments).current_dir(&node.dir).status().expect("cc runs").success()
-    );
-    node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
 }
 
 /// `None` if the test must be skipped, because files cannot leave the page cache.
@@ -163,7 +153,7 @@ fn a_cached_read_passes_more_uncached_ones_than_there_are_readers() {
     let mut cluster = Cluster::start(1, "[limits]\nmemory = '160MiB'\n");
     let node = &mut cluster.nodes[0];
     write_values(node, 0..KEYS);
-    use_slow_disk(node);
+    node.preload(SLOW_DISK);
     let Some(()) = restart_cold(node) else { return };
     let read_first = || assert_eq!(node.client().read("0000").unwrap().body.len(), VALUE);
     read_first();

@@ -546,6 +546,19 @@ pub(crate) fn tmpfs(at: &Path, size: &str, undo: &mut Undo) -> Result<(), String
     Ok(())
 }
 
+/// Mounts a new btrfs of `bytes` at `at`. Its image is a file beside that directory.
+pub(crate) fn btrfs(at: &Path, bytes: u64, undo: &mut Undo) -> Result<(), String> {
+    let image = at.with_extension("image");
+    fs::File::create(&image).and_then(|file| file.set_len(bytes)).unwrap();
+    fs::create_dir(at).unwrap();
+    let (image, at) = (image.to_str().unwrap(), at.to_str().unwrap());
+    system(&["mkfs.btrfs", "--quiet", image])?;
+    system(&["mount", "-o", "loop", image, at])
+        .map_err(|why| format!("the kernel does not mount a btrfs: {why}"))?;
+    undo.later(&["umount", "--lazy", at]);
+    Ok(())
+}
+
 /// A node on port 0 of its own in `dir`, with small files.
 pub(crate) fn node_in(dir: &Path) -> Node {
     let port = free_port();

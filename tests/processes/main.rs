@@ -25,6 +25,7 @@ mod ctl_load;
 mod database_disk;
 mod enrollment;
 mod etcd_api;
+mod failed_writes;
 mod faults;
 mod files;
 mod fleet;

@@ -8,6 +8,7 @@
 
 use crate::support;
 
+mod btrfs;
 mod nemesis;
 mod once;
 
@@ -21,6 +22,7 @@ use crate::load::Load;
 use crate::net::Net;
 use crate::skip::require;
 use crate::support::timing::{default_timeouts, no_pauses};
+use btrfs::Volume;
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use support::process::{Client, Cluster, Node, wait, wait_for_more};
@@ -44,22 +46,35 @@ fn env_or(name: &str, default: u64) -> u64 {
 
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens() {
+    torture(None);
+}
+
+#[test]
+#[ignore = "the stage `btrfs` of .ci/long runs it"]
+fn all_nodes_share_a_btrfs_that_fills_and_empties() {
+    if let Some(volume) = require("btrfs", Volume::mount()) {
+        torture(Some(&volume));
+    }
+}
+
+fn torture(volume: Option<&Volume>) {
     default_timeouts();
     let ops = env_or("TORTURE_OPS", 20_000);
     let seed = env_or("TORTURE_SEED", 1);
     let size = u8::try_from(env_or("TORTURE_NODES", 3)).expect("few nodes");
     let net = require("netns", Net::new(size));
-    let cluster = match &net {
+    let mut cluster = match &net {
         Some(net) => {
             net.enter();
             let place = |(space, addr)| (Some(space), addr);
-            let mut cluster =
-                Cluster::at(net.places().into_iter().map(place).collect(), SMALL_FILES);
-            cluster.start_all();
-            cluster
+            Cluster::at(net.places().into_iter().map(place).collect(), SMALL_FILES)
         }
-        None => Cluster::start(u64::from(size), SMALL_FILES),
+        None => Cluster::new(u64::from(size), SMALL_FILES),
     };
+    if let Some(volume) = volume {
+        cluster.nodes.iter_mut().for_each(|node| volume.host(node));
+    }
+    cluster.start_all();
     let addrs: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.addr).collect();
     let load = Load::long(2_000, &["200ms", "1s", "1s", "5s"]);
     // So much that a new machine needs a snapshot, which takes a moment.
@@ -67,7 +82,7 @@ fn what_clients_see_is_linearizable_whatever_happens() {
         let reply = cluster.nodes[0].client().put(&format!("ballast{number}"), [b'x'; 60_000]);
         assert_eq!(reply.expect("an answer").status, 201);
     }
-    let mut nemesis = Nemesis::new(cluster, net, &load, seed);
+    let mut nemesis = Nemesis::new(cluster, net, volume, &load, seed);
     let start = Instant::now();
     thread::scope(|scope| {
         let _clients = load.run_pinned(scope, &addrs, 2);
@@ -77,15 +92,17 @@ fn what_clients_see_is_linearizable_whatever_happens() {
     nemesis.cluster.settle();
     println!(
         "torture: {} operations on {size} nodes in {:?}: {} kills, {} pauses, {} machines replaced, {} \
-         partitions or machines without power, seed {seed}",
+         partitions or machines without power, {} full disks with {} exits, seed {seed}",
         load.ended(),
         start.elapsed(),
         nemesis.count(|fault| matches!(fault, Fault::Kill(_))),
         nemesis.count(|fault| matches!(fault, Fault::Pause(_))),
         nemesis.count(|fault| matches!(fault, Fault::Replace(_))),
         nemesis.count(|fault| {
-            !matches!(fault, Fault::Kill(_) | Fault::Pause(_) | Fault::Replace(_))
+            !matches!(fault, Fault::Kill(_) | Fault::Pause(_) | Fault::Replace(_) | Fault::Fill(_))
         }),
+        nemesis.count(|fault| matches!(fault, Fault::Fill(_))),
+        nemesis.full_disk_exits,
     );
     println!("torture: writes went on after {:?} without a leader's power", nemesis.silences);
     for node in &nemesis.cluster.nodes {

@@ -194,6 +194,15 @@ impl Node {
         file.write_all(more.as_bytes()).expect("a file");
     }
 
+    /// Compiles the C code `source` into a library that the node's processes preload.
+    pub(crate) fn preload(&mut self, source: &str) {
+        fs::write(self.dir.join("preload.c"), source).expect("a file");
+        let arguments = ["-shared", "-fPIC", "-o", "preload.so", "preload.c"];
+        let compiled = isolated("cc").args(arguments).current_dir(&self.dir).status();
+        assert!(compiled.expect("cc runs").success());
+        self.env.push(("LD_PRELOAD".into(), "./preload.so".into()));
+    }
+
     /// Starts the process; it may take a while to listen, or refuse.
     pub(crate) fn spawn(&mut self) {
         assert!(self.child.is_none(), "node {} runs already", self.id);

@@ -1,14 +1,15 @@
 //! Does harm to a cluster under load, one fault after the other, and repairs it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use super::btrfs::Volume;
 use super::{insist, without};
 use crate::load::Load;
 use crate::net::Net;
-use crate::support::process::{Cluster, wait, wait_for_more};
+use crate::support::process::{Cluster, Node, wait, wait_for_more};
 
 /// Operations between the end of one fault and the next.
 const OPS_BETWEEN: u64 = 500;
@@ -34,6 +35,17 @@ pub(super) enum Fault {
     LeaderDeaf,
     /// Two sides that do not hear each other, and one node that hears both.
     Bridge,
+    /// Another program fills the volume of all nodes, and empties it later.
+    Fill(WhileFull),
+}
+
+/// What else happens while the volume is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WhileFull {
+    Nothing,
+    Kill(Whom),
+    /// SIGTERM, and a start on the full volume.
+    Restart,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,22 +76,39 @@ const FAULTS: [Fault; 16] = [
     Fault::Bridge,
 ];
 const LOCAL_FAULTS: usize = 9;
+const VOLUME_FAULTS: [Fault; 5] = [
+    Fault::Fill(WhileFull::Nothing),
+    Fault::Fill(WhileFull::Kill(Whom::Leader)),
+    Fault::Fill(WhileFull::Kill(Whom::Majority)),
+    Fault::Fill(WhileFull::Kill(Whom::All)),
+    Fault::Fill(WhileFull::Restart),
+];
 
 /// Does harm to a cluster, and repairs it.
 pub(super) struct Nemesis<'a> {
     pub(super) cluster: Cluster,
     net: Option<Net>,
+    volume: Option<&'a Volume>,
     load: &'a Load,
     chance: u64,
     done: BTreeMap<Fault, u64>,
     /// From the loss of each leader without power to the next write on another node.
     pub(super) silences: Vec<Duration>,
+    /// Running nodes that a full volume has ended, in one of the places that the runbook lists.
+    pub(super) full_disk_exits: u64,
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(cluster: Cluster, net: Option<Net>, load: &'a Load, seed: u64) -> Self {
+    pub(super) fn new(
+        cluster: Cluster,
+        net: Option<Net>,
+        volume: Option<&'a Volume>,
+        load: &'a Load,
+        seed: u64,
+    ) -> Self {
         let chance = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        Self { cluster, net, load, chance, done: BTreeMap::new(), silences: Vec::new() }
+        let (done, silences) = (BTreeMap::new(), Vec::new());
+        Self { cluster, net, volume, load, chance, done, silences, full_disk_exits: 0 }
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -91,9 +120,14 @@ impl<'a> Nemesis<'a> {
 
     /// Fault after fault until `ops` operations were done, each kind at least once.
     pub(super) fn rage(&mut self, ops: u64) {
-        let kinds = if self.net.is_some() { FAULTS.len() } else { LOCAL_FAULTS };
+        let mut faults =
+            FAULTS[..if self.net.is_some() { FAULTS.len() } else { LOCAL_FAULTS }].to_vec();
+        if self.volume.is_some() {
+            faults.extend(VOLUME_FAULTS.repeat(2));
+        }
+        let kinds = faults.iter().collect::<BTreeSet<_>>().len();
         while self.load.ended() < ops || self.done.len() < kinds {
-            let mut round = FAULTS[..kinds].to_vec();
+            let mut round = faults.clone();
             while !round.is_empty() && (self.load.ended() < ops || self.done.len() < kinds) {
                 let next = self.below(round.len() as u64);
                 let fault = round.swap_remove(usize::try_from(next).expect("few"));
@@ -183,10 +217,60 @@ impl<'a> Nemesis<'a> {
                 self.cut(|from, to| from != middle && to != middle && side(from) != side(to));
                 self.hold(Whom::One, leader, term);
             }
+            Fault::Fill(meanwhile) => self.fill(meanwhile, leader),
         }
         self.repair();
         if matches!(fault, Fault::Replace(_)) {
             self.all_vote();
+        }
+    }
+
+    fn fill(&mut self, meanwhile: WhileFull, leader: usize) {
+        let volume = self.volume.expect("it is chosen only where there is a volume");
+        // The nodes release their reserves, which the other program takes too.
+        for _ in 0..=self.below(3) {
+            wait("a full disk", || {
+                volume.fill();
+                let is_full = |node: &Node| node.has_alarm("no-space") == Some(true);
+                self.cluster.nodes.iter().any(is_full).then_some(())
+            });
+            self.hold(Whom::One, leader, 0);
+        }
+        self.note_full_disk_exits();
+        match meanwhile {
+            WhileFull::Nothing => {}
+            WhileFull::Kill(whom) => {
+                self.choose(whom, leader).into_iter().for_each(|at| self.cluster.nodes[at].kill());
+            }
+            WhileFull::Restart => {
+                let at = self.choose(Whom::One, leader)[0];
+                let node = &mut self.cluster.nodes[at];
+                if node.runs() {
+                    node.stop();
+                }
+                node.spawn();
+                wait("the start ends", || node.exited().map(drop).or(node.status().map(drop)));
+                if node.exited().is_some() {
+                    assert_eq!(node.exit_code(), Some(74), "{}", node.log_tail());
+                }
+            }
+        }
+        volume.fill();
+        self.hold(Whom::One, leader, 0);
+        volume.empty();
+        self.note_full_disk_exits();
+    }
+
+    fn note_full_disk_exits(&mut self) {
+        for node in self.cluster.nodes.iter_mut().filter(|node| node.runs()) {
+            if node.exited().is_some() {
+                let (code, log) = (node.exit_code(), node.log_tail());
+                let last = log.lines().last().unwrap_or_default();
+                let is_listed =
+                    ["msync ", "fsync ", "completing "].iter().any(|it| last.contains(it));
+                assert!(code == Some(74) && is_listed, "exit code {code:?}: {log}");
+                self.full_disk_exits += 1;
+            }
         }
     }
 
@@ -218,6 +302,9 @@ impl<'a> Nemesis<'a> {
             matches!(reply.status, 200 | 404).then_some(())
         });
         self.cluster.empty(lost);
+        if let Some(volume) = self.volume {
+            volume.wipe(&self.cluster.nodes[lost]);
+        }
         self.cluster.nodes[lost].spawn();
         let (first, ended) = (self.below(others.len() as u64), self.load.ended());
         let some = self.below(OPS_BETWEEN);
