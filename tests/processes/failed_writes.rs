@@ -1,5 +1,5 @@
 //! Real processes on a disk where every write fails, even an overwrite, as on a full btrfs or ZFS.
-//! A preloaded library makes the calls fail. `torture/btrfs.rs` uses the real file system.
+//! A preloaded library makes the calls fail. `torture/volume.rs` uses the real file system.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::fs;
@@ -86,20 +86,22 @@ fn a_leader_that_cannot_write_gives_way() {
 }
 
 #[test]
-fn an_election_completes_when_space_returns() {
+fn the_only_possible_candidate_wins_when_space_returns() {
     quick_elections();
     let mut cluster = start_cluster();
-    let (leader, _) = cluster.leader_after(0);
-    cluster.nodes.iter().for_each(|node| set_full(node, true));
-    cluster.nodes[leader].kill();
-    let survivors = [&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]];
-    wait("a candidate that waits for space", || {
-        let is_waiting =
-            |node: &Node| Some(node.status()?["role"] != "leader" && node.has_alarm("no-space")?);
-        survivors.iter().any(|node| is_waiting(node) == Some(true)).then_some(())
-    });
-    survivors.iter().for_each(|node| set_full(node, false));
-    insist(survivors[0], "key");
+    cluster.nodes[2].kill();
+    insist(&cluster.nodes[0], "missed");
+    cluster.nodes[0].kill();
+    let candidate = &cluster.nodes[1];
+    wait("no leader", || candidate.status()?["leader"].is_null().then_some(()));
+    let term = candidate.number("term");
+    set_full(candidate, true);
+    cluster.nodes[2].spawn();
+    let candidate = &cluster.nodes[1];
+    wait("a new term", || (candidate.number("term") > term).then_some(()));
+    wait_for_alarm(candidate);
+    set_full(candidate, false);
+    insist(candidate, "key");
 }
 
 #[test]

@@ -546,15 +546,20 @@ pub(crate) fn tmpfs(at: &Path, size: &str, undo: &mut Undo) -> Result<(), String
     Ok(())
 }
 
-/// Mounts a new btrfs of `bytes` at `at`. Its image is a file beside that directory.
-pub(crate) fn btrfs(at: &Path, bytes: u64, undo: &mut Undo) -> Result<(), String> {
+/// Mounts a new file system of `bytes` at `at`. Its image is a file beside that directory.
+pub(crate) fn mount_image(
+    file_system: &str,
+    at: &Path,
+    bytes: u64,
+    undo: &mut Undo,
+) -> Result<(), String> {
     let image = at.with_extension("image");
     fs::File::create(&image).and_then(|file| file.set_len(bytes)).unwrap();
     fs::create_dir(at).unwrap();
     let (image, at) = (image.to_str().unwrap(), at.to_str().unwrap());
-    system(&["mkfs.btrfs", "--quiet", image])?;
+    system(&[&format!("mkfs.{file_system}"), "-q", image])?;
     system(&["mount", "-o", "loop", image, at])
-        .map_err(|why| format!("the kernel does not mount a btrfs: {why}"))?;
+        .map_err(|why| format!("the kernel does not mount {file_system}: {why}"))?;
     undo.later(&["umount", "--lazy", at]);
     Ok(())
 }

@@ -8,9 +8,9 @@
 
 use crate::support;
 
-mod btrfs;
 mod nemesis;
 mod once;
+mod volume;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,10 +22,10 @@ use crate::load::Load;
 use crate::net::Net;
 use crate::skip::require;
 use crate::support::timing::{default_timeouts, no_pauses};
-use btrfs::Volume;
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use support::process::{Client, Cluster, Node, wait, wait_for_more};
+use volume::Volume;
 
 /// Files so small that segments are rolled and checkpoints made all the time, and whoever was
 /// away for long needs a snapshot.
@@ -49,12 +49,28 @@ fn what_clients_see_is_linearizable_whatever_happens() {
     torture(None);
 }
 
-#[test]
-#[ignore = "the stage `btrfs` of .ci/long runs it"]
-fn all_nodes_share_a_btrfs_that_fills_and_empties() {
-    if let Some(volume) = require("btrfs", Volume::mount()) {
+fn torture_on(file_system: &str) {
+    if let Some(volume) = require(file_system, Volume::mount(file_system)) {
         torture(Some(&volume));
     }
+}
+
+#[test]
+#[ignore = "the stage `full-volumes` of .ci/long runs it"]
+fn all_nodes_share_a_volume_that_fills_btrfs() {
+    torture_on("btrfs");
+}
+
+#[test]
+#[ignore = "the stage `full-volumes` of .ci/long runs it"]
+fn all_nodes_share_a_volume_that_fills_ext4() {
+    torture_on("ext4");
+}
+
+#[test]
+#[ignore = "the stage `full-volumes` of .ci/long runs it"]
+fn all_nodes_share_a_volume_that_fills_xfs() {
+    torture_on("xfs");
 }
 
 fn torture(volume: Option<&Volume>) {

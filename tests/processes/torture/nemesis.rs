@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::btrfs::Volume;
+use super::volume::Volume;
 use super::{insist, without};
 use crate::load::Load;
 use crate::net::Net;

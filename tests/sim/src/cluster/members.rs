@@ -321,16 +321,21 @@ impl Sim {
         if commit <= self.committed {
             return Ok(());
         }
-        let reader = core.log().reader();
+        let mut staged_chain = None;
         for index in self.committed + 1..=commit {
-            let Some(entry) = reader.entry(Index(index)) else { continue };
+            // A leader with a full disk commits entries that only the others have written.
+            let Some((frames, _)) = core.log().frames(Index(index), Index(index), 0) else {
+                continue;
+            };
+            let entry = store::log::frame::decode(&frames[0]).expect("the log has verified it");
+            staged_chain = (index == commit).then_some(entry.chain);
             if entry.time_ms < self.time_ms {
                 let why = format!("entry {} is of {}", entry.id, entry.time_ms);
                 return Err(Violation(format!("{why}, an older one of {}", self.time_ms)));
             }
             self.time_ms = entry.time_ms;
             if entry.kind == EntryKind::Config {
-                let config = wire::decode_membership(&entry.payload)
+                let config = wire::decode_membership(entry.payload)
                     .map_err(|error| Violation(format!("a configuration: {error}")))?;
                 let before = self.ruling();
                 if !follows(before, &config) {
@@ -346,8 +351,8 @@ impl Sim {
         if !core.raft().is_leader() || self.plan.lies.is_some() {
             return Ok(());
         }
-        let (Some(chain), config) = (core.log().chain_at(Index(commit)), core.raft().membership())
-        else {
+        let chain = core.log().chain_at(Index(commit)).or(staged_chain);
+        let (Some(chain), config) = (chain, core.raft().membership()) else {
             return Ok(());
         };
         for set in [&config.voters, &config.outgoing] {

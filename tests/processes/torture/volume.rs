@@ -1,10 +1,10 @@
-//! A real btrfs that holds the data of all nodes, and that another program fills.
+//! A real file system that holds the data of all nodes, and that another program fills.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use crate::faults::{Undo, btrfs};
+use crate::faults::{Undo, mount_image};
 use crate::support::process::Node;
 
 const BYTES: u64 = 900 << 20;
@@ -17,10 +17,10 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub(super) fn mount() -> Result<Self, String> {
+    pub(super) fn mount(file_system: &str) -> Result<Self, String> {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let (at, mut undo) = (root.path().join("btrfs"), Undo::default());
-        btrfs(&at, BYTES, &mut undo)?;
+        let (at, mut undo) = (root.path().join("volume"), Undo::default());
+        mount_image(file_system, &at, BYTES, &mut undo)?;
         Ok(Self { at, _undo: undo, _root: root })
     }
 
@@ -40,7 +40,7 @@ impl Volume {
         fs::remove_dir_all(self.dir_of(node)).expect("the node's directory");
     }
 
-    /// Takes all free space. Each sync returns some that was only reserved, so call it repeatedly.
+    /// Takes all free space. On btrfs a sync returns some that was only reserved, so call it repeatedly.
     pub(super) fn fill(&self) {
         // Even the file's creation may fail.
         let Ok(mut file) = File::options().create(true).append(true).open(self.at.join("filler"))
