@@ -92,10 +92,10 @@ fn the_warning_in_an_outage_mentions_the_lost_quorum() {
     for survivor_leads in [true, false] {
         let mut cluster = Cluster::start(3, "");
         let (leader, _) = cluster.leader_after(0);
-        cluster.nodes.rotate_left((leader + usize::from(!survivor_leads)) % 3);
-        let survivor = Ctl::of(&cluster).endpoints.swap_remove(0);
-        cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
-        assert_warning_mentions_quorum(survivor);
+        let survivor = if survivor_leads { leader } else { (leader + 1) % 3 };
+        let endpoint = Ctl::of(&cluster).endpoints.swap_remove(survivor);
+        (0..3).filter(|at| *at != survivor).for_each(|at| cluster.nodes[at].kill());
+        assert_warning_mentions_quorum(endpoint);
     }
 }
 
