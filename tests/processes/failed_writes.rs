@@ -117,6 +117,8 @@ fn a_single_node_stops_and_starts_with_a_short_write_in_its_log() {
             assert!(matches!(try_put(&node, "lost"), Some(504 | 507)));
             wait_for_alarm(&node);
             all_there(&mut node.client(), &kept);
+            let backup = node.client().ask("GET", "/v1/backup", &[], &[]).unwrap();
+            assert!(backup.status == 200 || backup.text().contains("too full"), "{backup:?}");
         }
         node.stop();
         node.spawn();

@@ -197,6 +197,10 @@ impl From<BackupUnavailable> for ApiError {
             BackupUnavailable::TooSlow => {
                 Self::Draining("no checkpoint was durable in time".into())
             }
+            // With a 503, clients try another node, which may have space.
+            BackupUnavailable::NoSpace => {
+                Self::Draining("the disk is too full for the checkpoint that a backup needs".into())
+            }
         }
     }
 }

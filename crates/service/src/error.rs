@@ -451,7 +451,9 @@ impl From<ReadError> for ApiError {
             ReadError::Overloaded => Self::Overloaded,
             ReadError::Rebuilding => Self::Rebuilding,
             ReadError::Corrupt(why) => Self::Damaged(why),
-            ReadError::TimedOut => Self::NoLeader("the leader could not confirm the read in time"),
+            ReadError::TimedOut => Self::NoLeader(
+                "the leader could not confirm the read in time, or this node is behind",
+            ),
         }
     }
 }

@@ -36,6 +36,8 @@ pub enum BackupUnavailable {
     Stopping,
     /// No checkpoint became durable in time.
     TooSlow,
+    /// The checkpoint waits for disk space.
+    NoSpace,
 }
 
 impl Handle {
@@ -106,6 +108,9 @@ impl Handle {
             match answer.await {
                 Ok(Some(pinned)) => {
                     return Ok(Backup::new(self.shared.us.cluster, pinned, &self.stale_view()));
+                }
+                Ok(None) if self.shared.throttle.checkpoint_waits() => {
+                    return Err(BackupUnavailable::NoSpace);
                 }
                 Ok(None) if Instant::now() >= deadline => return Err(BackupUnavailable::TooSlow),
                 Ok(None) => tokio::time::sleep(CHECKPOINT_POLL).await,

@@ -114,7 +114,11 @@ impl DiskThrottle {
     /// Whether a writer is blocked even though the reserve is used up. Then not even a deletion can
     /// be made durable.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.no_space.load(Ordering::Relaxed) || self.core_waits.load(Ordering::Relaxed)
+        self.checkpoint_waits() || self.core_waits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn checkpoint_waits(&self) -> bool {
+        self.no_space.load(Ordering::Relaxed)
     }
 
     /// Whether to reject writes that need space. `size` and `live` are the database file's total
@@ -189,6 +193,10 @@ impl DiskThrottle {
     }
 
     fn hold_reserve(&self) {
+        if self.core_waits.load(Ordering::Relaxed) {
+            // On a copy-on-write file system, the first attempt to remove it may have failed too.
+            self.use_reserve();
+        }
         let Some(reserve) = self.lock_reserve() else { return };
         // A blocked checkpoint or log write takes priority.
         let is_held = !self.is_exhausted()

@@ -95,7 +95,9 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         add_outage(findings::NO_QUORUM, observed, hint.or(Some(by_hand)));
     } else if facts.leader().is_none() {
         let observed = format!("{responding} of {voters} voters respond, but none of them leads.");
-        add_outage(findings::NO_LEADER, observed, hint);
+        let full = "A node with a full disk cannot record a vote, so free space first.";
+        let full = facts.is_raised(Alarm::NoSpace).then_some(full);
+        add_outage(findings::NO_LEADER, observed, full.or(hint));
     }
     for member in &facts.cluster().members {
         check_member(facts, member, found);
@@ -163,6 +165,8 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
             facts.cluster().rules
         );
         found.add(Failure, findings::MEMBER_TOO_OLD, Some(*id), observed);
+    } else if report.raises(Alarm::NoSpace) {
+        // It cannot record a new term or entries, so it looks cut off or slow. The alarm names the cause.
     } else if is_cut_off(member, report) {
         let observed = format!("Node {id} is running, but is cut off from leader {leader}.");
         found.add(Failure, findings::MEMBER_CUT_OFF, Some(*id), observed);

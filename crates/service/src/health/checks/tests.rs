@@ -166,6 +166,7 @@ fn the_verdict_and_the_tolerance_follow_the_members() {
     let full = expect(&["failure no-space@3"], |it| {
         it.of(3).disks[0].free_bytes = 0;
         it.raise(3, "no-space");
+        it.report(3).status.leader = None;
     });
     assert_eq!(full.tolerates, Some(0));
     let cut_off = expect(&["failure member-cut-off@3"], |it| it.report(3).status.leader = None);
