@@ -37,7 +37,6 @@ use credentials::auth::Port;
 use credentials::tls::Tls;
 use mmapd_http::connection::Listeners;
 use replica::node::bootstrap::{until_recovery, until_replaced};
-use replica::node::wall_ms;
 use replica::tasks;
 use service::Resources;
 use settings::{Config, Format, Loaded, Sources};
@@ -202,7 +201,6 @@ async fn run(
         replaced = until_replaced(&dir, &handle, &config, credentials, |why| resources.admission_obstacle.set(why)) => {
             replaced?;
             tracing::warn!("this node's data is that of a replaced member; restarting without it");
-            dir.vacate(wall_ms())?;
             Stop::Restart
         }
         frozen = until_recovery(&dir, &handle, &config, credentials) => {

@@ -22,7 +22,7 @@ use raft::config::{Config, Restored};
 use raft::message::EntryRun;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId, Rules};
 use store::db::defrag::defrag_path;
-use store::db::quarantine::quarantine_file;
+use store::db::quarantine::{quarantine_file, replacement_path};
 use store::db::{discard, unfinished};
 use store::disk::parent;
 use store::log::frame::Verified;
@@ -95,8 +95,9 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
     let (base_membership, as_of) = base_members(&log, &recovered, &db, &initial);
     let alone = alone && base_membership.members().len() < 2;
     agree(&mut log, &mut recovered, &db, &log_dir, alone)?;
-    discard(&*disk, &unfinished(&db_path))?;
-    discard(&*disk, &defrag_path(&db_path))?;
+    for draft in [unfinished, defrag_path, replacement_path] {
+        discard(&*disk, &draft(&db_path))?;
+    }
 
     let state = db.state();
     log.note_members(state.applied, &state.membership)?;

@@ -1,8 +1,8 @@
 //! Replication: what a leader sends, what a follower accepts, and what is committed (Raft 5.3,
 //! 5.4).
 //!
-//! A leader sends entries as soon as they are readable in its log, before its own disk has them. It
-//! counts its own copy like any other: when it is durable (thesis 10.2.1). A follower accepts an
+//! A leader sends entries as soon as it has appended them to its log, before its own disk has them.
+//! It counts its own copy like any other: when it is durable (thesis 10.2.1). A follower accepts an
 //! append that matches its log, truncates only conflicting entries, and acknowledges no more than
 //! the append covered.
 //!

@@ -31,7 +31,8 @@ use store::DbState;
 /// The newest rules that this binary knows.
 pub const RULES: Rules = Rules(10);
 
-/// The newest rules of the previous release. A node that holds an upgrade announces at most these.
+/// The newest rules of the last release that lacks [`RULES`]. A node that holds an upgrade announces at
+/// most these.
 pub const PREVIOUS_RULES: Rules = Rules(9);
 
 /// The [`fingerprint`] covers the state outside the trees.

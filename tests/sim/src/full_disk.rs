@@ -4,10 +4,12 @@
 use std::path::Path;
 
 use engine::{Channel, Event, Refusal, Unavailable};
+use raft::message::SnapshotMeta;
+use raft::types::Index;
 use store::{Disk as _, StoreError};
 use testing::{Errno, IoFault, Stored, Then};
 
-use super::scripted::{Files, Flight, Lab, url};
+use super::scripted::{Files, Flight, Lab, corrupt, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 /// A full copy-on-write file system.
@@ -182,4 +184,33 @@ fn a_refused_copy_exits_only_once_its_marker_is_written() {
     let error = (0..50).find_map(|_| lab.try_event(3, Event::Tick).err());
     assert!(matches!(error, Some(StoreError::Duplicate { .. })), "{error:?}");
     assert!(disk.exists(Path::new("/db.mmapd.duplicate")).unwrap());
+}
+
+/// The quarantine creates an empty database while a snapshot waits for a sync, and then fails.
+#[test]
+fn a_failed_quarantine_leaves_a_waiting_snapshot_intact() {
+    for calls in 0.. {
+        let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+        lab.nodes.get_mut(&3).unwrap().slow = true;
+        lab.put(1, "color", "blue");
+        lab.deliver(&ALL);
+        lab.cut(3, &[1, 2]);
+        lab.write_much(1, &[1, 2]);
+        let pinned = lab.nodes.get_mut(&1).unwrap().core.pin_for_backup(Index(1)).unwrap();
+        let (last, membership) = (pinned.state().applied, lab.raft(1).membership().clone());
+        let arrived =
+            lab.receive(1, 3, lab.raft(1).term(), SnapshotMeta { last, membership }, &pinned);
+        lab.event(3, Event::SnapshotArrived(arrived));
+        let disk = lab.nodes[&3].disk.clone();
+        disk.begin_fault(IoFault { then: Then::Works, ..FULL }, calls);
+        let result = lab.try_event(3, Event::CheckpointFailed(corrupt()));
+        if disk.failed_call().is_none() {
+            return assert!(calls > 5, "a quarantine takes more calls");
+        }
+        if result.is_ok() {
+            lab.finish_sync(3);
+            assert_eq!(lab.nodes[&3].core.db().state().applied, last, "call {calls}");
+            assert_eq!(lab.get(3, "color").as_deref(), Some("blue"));
+        }
+    }
 }

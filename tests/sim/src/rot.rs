@@ -93,6 +93,25 @@ fn entries_that_rotted_on_the_disk_are_written_again() {
 }
 
 #[test]
+fn the_rewrite_of_a_database_waits_for_space() {
+    let mut lab = Lab::alone(Files::Lazy);
+    lab.write_needles(1, &[1]);
+    lab.want_checkpoint(1);
+    lab.tick(1, 2);
+    assert!(rot(&lab, 1, &[db_path()], "needle-5.") > 0);
+    let generation = |lab: &Lab| lab.nodes[&1].core.db().generation();
+    let before = generation(&lab);
+    lab.nodes[&1].disk.limit(Some(0));
+    scrub(&mut lab, 1);
+    lab.tick(1, 2000);
+    assert_eq!(generation(&lab), before);
+    lab.nodes[&1].disk.limit(None);
+    lab.tick(1, 1200);
+    assert!(generation(&lab) > before, "it needs no second scrub");
+    assert_eq!(scrub(&mut lab, 1), []);
+}
+
+#[test]
 fn a_database_that_rotted_on_the_disk_is_written_again() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.write_needles(1, &ALL);

@@ -5,8 +5,8 @@
 //!
 //! *A stalled disk* makes a leader step down (`raft::liveness`), with requests in progress. An entry
 //! that the others have committed is applied here only when the disk recovers, so its result is
-//! computed in advance. An entry that was never written has reached no other node, so its request
-//! can go to the next leader.
+//! computed in advance. An entry that was neither written nor sent can never be committed, so its
+//! request can go to the next leader.
 
 use super::Core;
 use super::defrag_job::{APPLY_MAX, apply_budget};

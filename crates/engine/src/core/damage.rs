@@ -42,7 +42,7 @@ impl<W> Core<W> {
                 if self.health.scrubbed == self.db.generation() && !self.is_rebuilding() {
                     self.db.doubt(*page);
                     self.distrust_copy();
-                    self.health.rewrite_db = true;
+                    self.health.rewrite_db_at = Some(self.ticks);
                 }
             }
             Finding::Meta { .. } => self.checkpoints.request(),

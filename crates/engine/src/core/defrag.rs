@@ -26,6 +26,8 @@ use store::{Db, StoreError, unless_full};
 /// Entries that one step applies to the copy. If the step has applied many entries to the database,
 /// it applies twice as many to the copy instead.
 const SWAP_SLICE: u64 = 128;
+/// Ticks until a repair that ran out of space begins again. Each attempt may write a whole database.
+const REWRITE_RETRY_TICKS: u64 = 1200;
 
 #[derive(Debug)]
 pub(super) struct Defrag<W> {
@@ -98,15 +100,29 @@ impl<W> Core<W> {
             }
             Err(why) => {
                 let Some(defrag) = self.defrag.take() else { return Ok(()) };
-                if defrag.waiter.is_none()
-                    && let DefragError::Damaged(why) = why
-                {
-                    return self.cannot_rewrite(why, actions);
-                }
-                answer(defrag.waiter, Err(why), actions);
-                Ok(())
+                self.defrag_failed(defrag.waiter, why, actions)
             }
         }
+    }
+
+    fn defrag_failed(
+        &mut self,
+        waiter: Option<W>,
+        why: DefragError,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        match (waiter, why) {
+            (None, DefragError::Damaged(why)) => return self.cannot_rewrite(why, actions),
+            (None, DefragError::NoSpace) => {
+                telemetry::log!(
+                    WARN,
+                    "the disk is too full to rewrite the corrupt database; retrying"
+                );
+                self.health.rewrite_db_at = Some(self.ticks + REWRITE_RETRY_TICKS);
+            }
+            (waiter, why) => answer(waiter, Err(why), actions),
+        }
+        Ok(())
     }
 
     /// Records that the copy may contain corruption, so that it does not replace the database.
@@ -196,8 +212,7 @@ impl<W> Core<W> {
         let before_bytes = self.db.size_bytes();
         let Some(old) = unless_full(self.db.adopt(*copy))? else {
             unless_full(discard(&*self.disk, &path))?;
-            answer(waiter, Err(DefragError::NoSpace), actions);
-            return Ok(());
+            return self.defrag_failed(waiter, DefragError::NoSpace, actions);
         };
         actions.garbage.push(Garbage::Db(Box::new(old)));
         actions.measured.defrag_us = Some(self.now.mono_us.saturating_sub(since_us));

@@ -1,8 +1,8 @@
 //! Installs a received snapshot, which replaces the database and often the log.
 //!
-//! Everything that needs disk space comes before the database is renamed into place. So a full disk
-//! leaves both as they were, and the installation is repeated later. If the process ends after the
-//! rename, the next start completes the installation (`open.rs`).
+//! All writes come before the database is renamed into place. So a full disk leaves both as they were,
+//! and the installation is repeated later. Only renames and removals follow. If one of them fails, or
+//! the process ends, the next start completes the installation (`open.rs`).
 
 use std::path::Path;
 
@@ -83,11 +83,12 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<bool, StoreError> {
         let Arrived { from, term, ref meta, ref path, .. } = *arrived;
-        if !self.disk.exists(path)? {
-            return Ok(false); // a quarantine has reused the name for its empty database
-        }
-        if unless_full(self.db.prepare_install(path))?.is_none() {
-            return Ok(false); // the file is gone, and the leader sends it again
+        match unless_full(self.db.prepare_install(path)) {
+            Ok(Some(applied)) if applied == meta.last => {}
+            // A full disk has removed the file, or a defragmentation has reused the name of a salvaged
+            // one while it waited. The sender tries again.
+            Ok(_) | Err(StoreError::Corrupt { .. }) => return Ok(false),
+            Err(error) => return Err(error),
         }
         if self.health.stateless && meta.last.index <= self.raft.commit() {
             // It replaces a lost database, and the log continues from it, so Raft has nothing to
@@ -125,8 +126,7 @@ impl<W> Core<W> {
     /// Adopts the state of the installed database, which ends with the entry `last`.
     fn continue_after(&mut self, last: LogId, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.applied = last.index;
-        self.health.stateless = false;
-        self.health.condemned = None;
+        self.health.database_installed();
         self.time_ms = self.time_ms.max(self.db.state().time_ms);
         self.clock.hear(self.time_ms);
         self.note_members()?;

@@ -13,7 +13,7 @@
 //!    readable. A sync job then makes it durable. While a sync runs, the next batch fills up, so
 //!    group commit needs no timer.
 //! 3. *Replicate.* Written entries are sent to the followers before they are durable here, so that
-//!    all disks work at the same time (thesis 10.2.1).
+//!    all disks work at the same time (thesis 10.2.1). On a full disk, staged ones are sent too.
 //! 4. *Apply.* Entries that are committed and durable here are applied, and then the clients are
 //!    answered.
 //!

@@ -62,8 +62,8 @@ pub(super) struct Health {
     pub(super) scrubbed: u64,
     /// Entries that are corrupt on the disk and intact in memory. They are written again.
     pub(super) rewrite: BTreeSet<Index>,
-    /// The database must be rewritten as soon as no defragmentation is running.
-    pub(super) rewrite_db: bool,
+    /// From this tick on, the database must be rewritten as soon as no defragmentation is running.
+    pub(super) rewrite_db_at: Option<u64>,
     /// The tick of the last request for frames.
     asked_at: u64,
     /// Counts the requests, so that each one goes to another peer.
@@ -82,6 +82,14 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn new(stateless: bool, rebuild_to: Option<Index>) -> Self {
         Self { stateless, rebuild_to, ..Self::default() }
+    }
+
+    /// Records that a snapshot has replaced the database.
+    pub(super) fn database_installed(&mut self) {
+        self.stateless = false;
+        if self.condemned.take().is_some() {
+            self.digests.clear(); // they would condemn the new database too
+        }
     }
 }
 
@@ -148,7 +156,7 @@ impl<W> Core<W> {
             || self.next_rules().is_some();
         // Clock skew and stalled learners need no repair work.
         let is_ill = self.health.stateless
-            || self.health.rewrite_db
+            || self.health.rewrite_db_at.is_some()
             || self
                 .alarms()
                 .iter()
@@ -271,8 +279,8 @@ impl<W> Core<W> {
             let why = bad_database("page", "a read detected corruption".into());
             self.rebuild_database(why, actions)?;
         }
-        if self.health.rewrite_db && self.defrag.is_none() {
-            self.health.rewrite_db = false;
+        if self.health.rewrite_db_at.is_some_and(|at| self.ticks >= at) && self.defrag.is_none() {
+            self.health.rewrite_db_at = None;
             self.begin_defrag(None, actions);
         }
         self.request_repairs(actions);

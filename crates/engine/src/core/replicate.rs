@@ -1,4 +1,4 @@
-//! Writes staged entries to the log as one batch, and sends written entries to the followers.
+//! Writes staged entries to the log as one batch, and sends entries to the followers.
 
 use bytes::Bytes;
 

@@ -770,16 +770,17 @@ impl Db {
     }
 
     /// The first half of [`Db::install`]: checks the file's identity, and gives it this database's
-    /// promise.
+    /// promise. Returns the file's last applied entry.
     ///
     /// # Errors
     /// As for [`Db::open`]. On a full disk the file is removed.
-    pub fn prepare_install(&self, from: &Path) -> Result<(), StoreError> {
+    pub fn prepare_install(&self, from: &Path) -> Result<LogId, StoreError> {
         let disk = &*self.disk;
         let absent = || corrupt(&from.display().to_string(), 0, "there is no such database");
         let prepare = || {
-            drop(open_file(disk, from, self.options.map_max, self.identity)?.ok_or_else(absent)?);
-            promise::write(disk, from, self.promised)
+            let opened = open_file(disk, from, self.options.map_max, self.identity)?;
+            let applied = opened.ok_or_else(absent)?.durable.meta.state.applied;
+            promise::write(disk, from, self.promised).map(|()| applied)
         };
         prepare().map_err(|error| abandon(disk, from, error))
     }

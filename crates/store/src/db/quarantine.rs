@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Db, unfinished, write_empty};
+use super::{Db, write_empty};
 use crate::disk::draft::{publish, write_draft};
 use crate::disk::{Disk, beside, parent};
 use crate::error::StoreError;
@@ -13,6 +13,13 @@ use raft::types::LogId;
 #[must_use]
 pub fn quarantined(path: &Path) -> PathBuf {
     parent(path).join("quarantine").join(path.file_name().unwrap_or_default())
+}
+
+/// The temporary name of the empty database that replaces a quarantined one. It differs from
+/// [`super::unfinished`], where a received snapshot may be waiting.
+#[must_use]
+pub fn replacement_path(path: &Path) -> PathBuf {
+    beside(path, "empty.new")
 }
 
 /// Moves a corrupt database to the sibling directory `quarantine`, where the operator can examine
@@ -45,11 +52,11 @@ impl Db {
     pub fn quarantine(&mut self) -> Result<PathBuf, StoreError> {
         let (disk, path) = (&*self.disk, &self.options.path);
         // The new file comes first, because a full disk must not leave the node without a database.
-        let draft = unfinished(path);
-        let kept_in = write_draft(disk, &draft, || {
+        let draft = replacement_path(path);
+        write_draft(disk, &draft, || {
             write_empty(disk, &draft, self.options.map_max, self.identity, self.promised)
-        })
-        .and_then(|()| quarantine_file(disk, path))?;
+        })?;
+        let kept_in = quarantine_file(disk, path)?;
         publish(disk, &draft, path).map_err(StoreError::unrecoverable)?;
         self.reopen()?;
         Ok(kept_in)

@@ -20,7 +20,7 @@ use engine::Alarm;
 use engine::bootstrap::{Applicant, Denial, InitialMember, Observations, Step};
 use engine::data_dir::{DataDir, Joined};
 use settings::Config;
-use store::StoreError;
+use store::{StoreError, unless_full};
 
 /// The pause between two requests for admission.
 const ADMISSION_PAUSE: Duration = Duration::from_millis(250);
@@ -203,9 +203,10 @@ async fn apply(
     Err(first.unwrap_or_default())
 }
 
-/// Returns once the leader says that this node's data is that of a replaced member. Until then it
-/// makes a removed node a member again when its ID is admitted. Without `cluster.automatic`, it never
-/// returns. `report` receives the reason while the cluster denies this node or has a successor.
+/// Returns once the leader says that this node's data is that of a replaced member, and the node has
+/// marked that data for quarantine. Until then it makes a removed node a member again when its ID is
+/// admitted. Without `cluster.automatic`, it never returns. `report` receives the reason while the
+/// cluster denies this node or has a successor.
 pub async fn until_replaced(
     dir: &DataDir,
     handle: &Handle,
@@ -244,7 +245,15 @@ pub async fn until_replaced(
             let (incarnation, data) = handle.stored_data();
             let applicant = Applicant { data: Some(data), ..applicant(config, incarnation) };
             match apply(&client, other_urls(config), &applicant).await {
-                Ok(JoinOutcome::Denied(Denial::Replaced)) => return Ok(()),
+                Ok(JoinOutcome::Denied(Denial::Replaced)) => {
+                    if unless_full(dir.vacate(wall_ms()))?.is_some() {
+                        return Ok(());
+                    }
+                    telemetry::log!(
+                        ERROR,
+                        "the disk is full: the restart without the replaced data waits for space"
+                    );
+                }
                 Ok(JoinOutcome::Denied(why)) => denial = Some(why),
                 Ok(JoinOutcome::Member(..)) => denial = None,
                 Err(_) => {}

@@ -24,7 +24,7 @@ use engine::data_dir::{DataDir, Marker};
 use engine::node_ids;
 use raft::types::{ClusterId, LogId, Term};
 use settings::{Config, Recover, RecoverPoint};
-use store::StoreError;
+use store::{StoreError, unless_full};
 
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// The content of [`Marker::Frozen`] if the node has failed to start with its files.
@@ -136,8 +136,12 @@ pub async fn until_recovery(
             telemetry::log!(INFO, "cluster.recover has no effect and can be removed: {why}");
             return std::future::pending().await;
         }
-        let RecoveryStep::Wait(why) = next_step(&client, config, &order, &own).await else {
-            return Ok(dir.write(Marker::Frozen, &[])?);
+        let why = if let RecoveryStep::Wait(why) = next_step(&client, config, &order, &own).await {
+            why
+        } else if unless_full(dir.write(Marker::Frozen, &[]))?.is_some() {
+            return Ok(());
+        } else {
+            "the disk is full".to_owned()
         };
         if why != logged {
             telemetry::log!(WARN, "cluster.recover is waiting: {why}");
