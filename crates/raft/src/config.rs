@@ -50,8 +50,8 @@ impl Config {
         }
     }
 
-    /// The election timeout of a node that has just started, or whose leader has exited. With
-    /// leases, such a node may have promised to wait for the whole timeout.
+    /// The election timeout of a node that has just started. With leases, such a node may have
+    /// promised to wait for the whole timeout.
     pub(super) fn early_election_ticks(&self) -> u32 {
         if self.lease.is_some() {
             return self.election_ticks;

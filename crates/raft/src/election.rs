@@ -11,6 +11,15 @@
 //!
 //! A vote is durable before a message mentions it: every message waits in [`super::io`] until the
 //! newest term and vote are on disk. A candidate counts its own vote by the same rule.
+//!
+//! An election therefore takes two syncs and a round trip, which may be longer than the election
+//! timeout. So that slow disks and links do not make every election fail:
+//!
+//! * The timer of a candidate or a voter runs only once its vote is durable, and the others have had
+//!   as long for theirs. It pauses again when the node grants a pre-vote: see [`Patience`].
+//! * A candidate whose timer expires still counts the votes of its term during its next pre-vote.
+//! * Of two pre-candidates, the one with the shorter log or the higher ID withdraws. Both would
+//!   otherwise win their pre-votes, and split the vote.
 
 use super::message::{Effects, Message};
 use super::quorum::Tally;
@@ -21,13 +30,52 @@ use super::{Ballots, Raft, Role};
 /// state machine. So does a learner, when it rejects a pre-vote because its own log is newer.
 const LAST_RESORT: u32 = 4;
 
+/// The most election timeouts by which a slow disk or link extends a wait.
+pub(super) const PATIENCE_MAX: u32 = 4;
+
+/// A node assumes that the others record their votes as slowly as it did.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Patience {
+    /// How long this node has waited for its votes to become durable, since it last had a leader.
+    vote_ticks: u32,
+    /// Ticks until the election timer runs again.
+    pause: u32,
+}
+
+impl Role {
+    /// The votes for this node in the current term, while it counts them.
+    pub(super) fn votes(&mut self) -> Option<&mut Ballots> {
+        match self {
+            Self::Candidate { ballots } => Some(ballots),
+            Self::PreCandidate { votes, .. } => votes.as_mut(),
+            Self::Follower { .. } | Self::Leader(_) => None,
+        }
+    }
+}
+
 impl Raft {
     pub(super) fn tick_election(&mut self, out: &mut Effects) {
+        if self.is_recording_vote() {
+            let limit = self.config.election_ticks.saturating_mul(PATIENCE_MAX);
+            self.patience.vote_ticks = limit.min(self.patience.vote_ticks.saturating_add(1));
+            self.patience.pause = self.patience.vote_ticks;
+            return;
+        }
+        self.campaign_ticks = self.campaign_ticks.saturating_add(1);
+        if self.patience.pause > 0 {
+            self.patience.pause -= 1;
+            return;
+        }
         self.elapsed += 1;
         let is_campaigning = matches!(self.role, Role::Candidate { .. });
         if self.elapsed >= self.timeout || (self.is_alone() && !is_campaigning) {
             self.campaign(out);
         }
+    }
+
+    /// Whether this node takes part in an election, and waits for its disk.
+    fn is_recording_vote(&self) -> bool {
+        self.hard.vote.is_some() && self.leader().is_none() && !self.writes.is_hard_state_durable()
     }
 
     /// Is this node the only voter? Then it need not wait for others.
@@ -129,7 +177,8 @@ impl Raft {
     fn become_pre_candidate(&mut self, out: &mut Effects) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.refuse_read_requests(None, out);
-        self.role = Role::PreCandidate { ballots: Ballots::from([(self.config.id, true)]) };
+        let votes = self.role.votes().map(std::mem::take);
+        self.role = Role::PreCandidate { ballots: Ballots::from([(self.config.id, true)]), votes };
         self.restart_timer();
         self.pre_votes = self.pre_votes.saturating_add(1);
         self.timeout_min = self.timeout_min.saturating_mul(2).min(self.config.election_ticks);
@@ -147,6 +196,7 @@ impl Raft {
         self.forget_leader();
         self.role = Role::Candidate { ballots: Ballots::new() };
         self.pre_votes = 0;
+        self.campaign_ticks = 0;
         self.restart_timer();
         let message = Message::Vote { last: self.last(), transfer };
         self.ask_voters(self.hard.term, &message);
@@ -202,6 +252,7 @@ impl Raft {
             Role::Leader(_) => panic!("I1: {from} leads in our term {}", self.hard.term),
         }
         self.lease_ticks = 0;
+        self.patience = Patience::default();
         self.timeout_min = self.config.election_ticks;
         // The timeout was shortened for an early election, or lengthened by failed pre-votes.
         let is_shortened = self.timeout < self.timeout_min || self.elapsed >= self.timeout_min;
@@ -224,6 +275,11 @@ impl Raft {
     /// Handles a pre-vote request from `from` for `term`. A rejection carries this node's term, so
     /// that a stale candidate learns it.
     pub(super) fn pre_vote(&mut self, from: NodeId, term: Term, last: LogId, out: &mut Effects) {
+        // The response would wait for the vote. It could then overtake it, and make the candidate
+        // begin another term.
+        if self.is_recording_vote() {
+            return;
+        }
         let has_leader = self.hears_leader() || self.grants_lease();
         let granted = term > self.hard.term && !has_leader && self.is_up_to_date(last);
         let term = if granted { term } else { self.hard.term };
@@ -231,6 +287,26 @@ impl Raft {
         if !has_leader && self.blocks_election(last) && self.is_fit_to_campaign() {
             self.become_pre_candidate(out);
         }
+        if granted {
+            // Only once for each vote, or a node that can never win would keep this one waiting.
+            let Patience { vote_ticks, pause } = self.patience;
+            self.patience = Patience { vote_ticks: 0, pause: pause.max(vote_ticks) };
+        }
+        if granted && (last > self.last() || from < self.config.id) {
+            self.withdraw();
+        }
+    }
+
+    /// Ends this node's pre-vote, if it holds one, in favour of another node's. It then waits for a
+    /// whole election timeout, because late responses to this pre-vote would count for its next.
+    fn withdraw(&mut self) {
+        let Role::PreCandidate { votes, .. } = &mut self.role else { return };
+        self.role = match votes.take() {
+            Some(ballots) => Role::Candidate { ballots },
+            None => Role::Follower { leader: None },
+        };
+        self.timeout_min = self.config.election_ticks;
+        self.restart_timer();
     }
 
     pub(super) fn pre_vote_reply(
@@ -241,7 +317,7 @@ impl Raft {
         out: &mut Effects,
     ) {
         let answers = if granted { self.hard.term.next() } else { self.hard.term };
-        if let Role::PreCandidate { ballots } = &mut self.role
+        if let Role::PreCandidate { ballots, .. } = &mut self.role
             && term == answers
         {
             ballots.insert(from, granted);
@@ -250,7 +326,7 @@ impl Raft {
     }
 
     fn tally_pre_votes(&mut self, out: &mut Effects) {
-        let Role::PreCandidate { ballots } = &self.role else { return };
+        let Role::PreCandidate { ballots, .. } = &self.role else { return };
         match self.quorum().tally(|id| ballots.get(&id).copied()) {
             Tally::Won => self.become_candidate(false, out),
             Tally::Lost => self.become_follower(self.hard.term, None, out),
@@ -277,7 +353,7 @@ impl Raft {
     }
 
     pub(super) fn vote_reply(&mut self, from: NodeId, granted: bool, out: &mut Effects) {
-        if let Role::Candidate { ballots } = &mut self.role {
+        if let Some(ballots) = self.role.votes() {
             ballots.insert(from, granted);
             self.tally_votes(out);
         }
@@ -285,7 +361,7 @@ impl Raft {
 
     /// Counts the node's own vote once it is durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Effects) {
-        if let Role::Candidate { ballots } = &mut self.role
+        if let Some(ballots) = self.role.votes()
             && self.writes.is_hard_state_durable()
             && ballots.insert(self.config.id, true).is_none()
         {
@@ -294,11 +370,16 @@ impl Raft {
     }
 
     fn tally_votes(&mut self, out: &mut Effects) {
-        let Role::Candidate { ballots } = &self.role else { return };
+        let (Role::Candidate { ballots } | Role::PreCandidate { votes: Some(ballots), .. }) =
+            &self.role
+        else {
+            return;
+        };
+        let is_candidate = matches!(self.role, Role::Candidate { .. });
         match self.quorum().tally(|id| ballots.get(&id).copied()) {
             Tally::Won => self.become_leader(out),
-            Tally::Lost => self.become_follower(self.hard.term, None, out),
-            Tally::Open => {}
+            Tally::Lost if is_candidate => self.become_follower(self.hard.term, None, out),
+            Tally::Lost | Tally::Open => {}
         }
     }
 

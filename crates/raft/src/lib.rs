@@ -161,6 +161,9 @@ pub struct Raft {
     timeout: u32,
     /// Pre-votes since the last contact with a leader, including the current one.
     pre_votes: u32,
+    /// Ticks since this node's vote for itself became durable.
+    campaign_ticks: u32,
+    patience: election::Patience,
     /// Ticks since a leader was heard, or since the start. Leases depend on it: see `lease`.
     lease_ticks: u32,
     /// The last [`Input::Clock`].
@@ -188,9 +191,17 @@ pub struct Raft {
 /// needs, so it is dropped with the role.
 #[derive(Debug)]
 enum Role {
-    Follower { leader: Option<NodeId> },
-    PreCandidate { ballots: Ballots },
-    Candidate { ballots: Ballots },
+    Follower {
+        leader: Option<NodeId>,
+    },
+    /// `votes` are those of the current term, if this node was a candidate until its timer expired.
+    PreCandidate {
+        ballots: Ballots,
+        votes: Option<Ballots>,
+    },
+    Candidate {
+        ballots: Ballots,
+    },
     Leader(Box<Leader>),
 }
 
@@ -240,6 +251,8 @@ impl Raft {
             elapsed: 0,
             timeout: 0,
             pre_votes: 0,
+            patience: election::Patience::default(),
+            campaign_ticks: 0,
             lease_ticks: 0,
             clock: 0,
             rng,

@@ -1,6 +1,8 @@
 //! What a leader knows about the log of one follower.
 //!
-//! * *Probe*: the leader does not know where the logs agree. It sends one append and waits.
+//! * *Probe*: the leader does not know where the logs agree. It sends one append with entries, and
+//!   then only empty ones until it has a response. On a narrow link, copies would queue up faster than
+//!   they arrive.
 //! * *Replicate*: the match point is known. The leader pipelines appends, up to the window size.
 //! * *Snapshot*: the entries that the follower needs are compacted. A snapshot is in progress.
 
@@ -39,6 +41,8 @@ pub struct Progress {
     pub next: Index,
     /// How entries are sent.
     pub flow: ReplicationState,
+    /// The last entry of the probe in flight, if it has entries.
+    pub probed: Option<Index>,
     /// Ticks since the follower's last message.
     pub silent_ticks: u32,
     /// The newest read round that it has confirmed.
@@ -56,6 +60,7 @@ impl Progress {
             matched: Index(0),
             next,
             flow: ReplicationState::Probe { sent: false },
+            probed: None,
             silent_ticks: 0,
             read_seq: 0,
             sent_commit: Index(0),
@@ -80,7 +85,10 @@ impl Progress {
     /// Records that an append up to `upto` was sent.
     pub(super) fn sent(&mut self, upto: Index) {
         match &mut self.flow {
-            ReplicationState::Probe { sent } => *sent = true,
+            ReplicationState::Probe { sent } => {
+                *sent = true;
+                self.probed = (upto >= self.next).then_some(upto);
+            }
             ReplicationState::Replicate { inflight } => {
                 if upto >= self.next {
                     inflight.push_back(upto);
@@ -97,7 +105,11 @@ impl Progress {
     pub(super) fn accepted(&mut self, matched: Index, base: Index) {
         self.matched = self.matched.max(matched);
         let caught = self.matched;
-        let is_probe_answer = caught.next() >= self.next;
+        let is_probe_answer = matched.next() >= self.next;
+        if matched.next() == self.next {
+            // It answers an empty repetition, so the entries of the probe were probably lost.
+            self.probed = None;
+        }
         self.next = self.next.max(caught.next());
         match &mut self.flow {
             // A stale response does not complete the probe.
@@ -119,16 +131,19 @@ impl Progress {
         }
     }
 
-    /// Starts pipelining the entries after `matched`.
+    /// Starts pipelining the entries after `matched`, or after those of the probe, of which a
+    /// response may cover only a part.
     fn replicate(&mut self) {
-        self.next = self.matched.next();
-        self.flow = ReplicationState::Replicate { inflight: VecDeque::new() };
+        let probed = self.probed.take().filter(|upto| *upto > self.matched);
+        self.next = probed.unwrap_or(self.matched).next();
+        self.flow = ReplicationState::Replicate { inflight: VecDeque::from_iter(probed) };
     }
 
     /// Starts probing for the match point at `next`.
     pub(super) fn probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.flow = ReplicationState::Probe { sent: false };
+        self.probed = None;
     }
 
     /// Whether this rejection of the append after `prev` is current. A stale one would undo

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::change::Leaving;
+use super::election::{PATIENCE_MAX, Patience};
 use super::lease::Lease;
 use super::message::{
     Append, AppendSource, Effects, EntryRun, Envelope, Message, Refusal, Replicate,
@@ -39,6 +40,8 @@ pub(super) struct Leader {
     heartbeat_elapsed: u32,
     /// Ticks since the election.
     pub(super) age: u32,
+    /// The age of the first quorum check. A follower's first response may take as long as its vote did.
+    first_check: u32,
     uncommitted: Uncommitted,
 }
 
@@ -82,8 +85,8 @@ impl Raft {
     /// Turns a candidate into the leader. It appends an empty entry, because only an entry of its
     /// own term can be committed, and with it all entries before it (Raft 5.4.2 and 8).
     pub(super) fn become_leader(&mut self, out: &mut Effects) {
-        assert!(matches!(self.role, Role::Candidate { .. }), "only votes make a leader");
-        let first = self.last().index.next();
+        assert!(self.role.votes().is_some(), "only votes make a leader");
+        let (first, timeout) = (self.last().index.next(), self.config.election_ticks);
         let others =
             self.members.current().members().into_iter().filter(|&id| id != self.config.id);
         self.role = Role::Leader(Box::new(Leader {
@@ -96,8 +99,11 @@ impl Raft {
             leaving: BTreeMap::new(),
             heartbeat_elapsed: 0,
             age: 0,
+            first_check: timeout
+                .saturating_add(self.campaign_ticks.min(timeout.saturating_mul(PATIENCE_MAX))),
             uncommitted: Uncommitted::default(),
         }));
+        self.patience = Patience::default();
         self.append_own(first, AppendSource::Noop, out);
         self.pass_log_on(out);
     }
@@ -186,7 +192,8 @@ impl Raft {
 
     /// Sends an empty append that follows all appends in flight. If those were lost, the follower
     /// rejects it, and the leader begins to probe. If the entry before it is compacted, the leader
-    /// begins again after the last entry that is known to match.
+    /// begins again after the last entry that is known to match. During a probe, this repeats the
+    /// probe without its entries.
     fn probe_window(&mut self, to: NodeId, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&to) else { return };
@@ -216,7 +223,8 @@ impl Raft {
         }
         // A leader that does not hear a majority cannot commit anything, so clients need another
         // one (thesis 6.2).
-        if self.quorum().tally(|id| Some(self.is_heard(id))) != Tally::Won {
+        let is_checked = leader.age >= leader.first_check;
+        if is_checked && self.quorum().tally(|id| Some(self.is_heard(id))) != Tally::Won {
             self.become_follower(self.hard.term, None, out);
             return;
         }
@@ -330,6 +338,9 @@ impl Raft {
         let Some(progress) = self.heard(from, read_seq) else { return };
         let is_behind = progress.matched < last;
         match &mut progress.flow {
+            ReplicationState::Probe { .. } if progress.probed.is_some() => {
+                self.probe_window(from, out)
+            }
             ReplicationState::Probe { sent } => {
                 *sent = false;
                 self.replicate(from, out);
@@ -347,7 +358,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
         match progress.flow {
-            ReplicationState::Probe { .. } => {}
+            ReplicationState::Probe { .. } => progress.probed = None,
             ReplicationState::Replicate { .. } => {
                 progress.probe(progress.matched.next());
                 // Sending resumes after the follower's next heartbeat response.
@@ -403,7 +414,9 @@ impl Raft {
         self.write(entries, out);
         self.commit = self.commit.max(commit.min(last_new));
         self.agreed = self.agreed.max(last_new);
-        let matched = last_new.max(self.commit);
+        // An empty append may repeat a probe that was lost. The leader must then send even committed
+        // entries again, because only they show whether a rolled-back cluster has reused a term.
+        let matched = if last_new == prev.index { self.agreed } else { last_new.max(self.commit) };
         self.send(from, Message::Accepted { matched, read_seq });
     }
 

@@ -3,6 +3,7 @@
 //! the bug is, who had it, and which tests notice it:
 //!
 //! * `scripts`: some script has another outcome.
+//! * `lasting`: a cluster with slow disks or links misses its limit.
 //! * `random from seed 7`: a random cluster breaks a promise. The search begins at the seed that is
 //!   named there, because that saves time.
 //! * `simulation`, `difftest`: these need whole nodes, or another implementation of Raft. They take
@@ -171,6 +172,7 @@ impl Copy {
         self.build(&bug.name);
         let run = |test: &String| match test.split_once(" from seed ") {
             None if test == "scripts" => Some(self.cargo(&["scripts_replay"], &[])),
+            None if test == "lasting" => Some(self.cargo(&["lasting::"], &[])),
             None if test == "simulation" || test == "difftest" => None,
             Some(("random", first)) => {
                 let settings = [("SIM_FIRST", first), ("SIM_SEEDS", SEEDS), ("BUG", &bug.name)];
@@ -230,6 +232,7 @@ fn each_bug_is_noticed() {
     // A test that always fails would notice every bug.
     copies[0].build("the crate");
     copies[0].cargo(&["scripts_replay"], &[]).expect("scripts pass without a bug");
+    copies[0].cargo(&["lasting::"], &[]).expect("slow clusters work without a bug");
     for seed in seeds.into_inner().unwrap() {
         let result = copies[0].cargo(&["no_seed_breaks_a_promise"], &[("SIM_SEED", &seed)]);
         assert_eq!(result, Ok(()), "seed {seed} breaks a promise without a bug");

@@ -273,7 +273,8 @@ fn an_acknowledgement_of_another_life_counts_nothing() {
     lab.cut(1, &[2]);
     let put = lab.put(1, "color", "blue");
     let append = |flight: &Flight| {
-        matches!(flight, Flight::Packet { from: 1, to: 3, way: Channel::Bulk, .. })
+        matches!(flight, Flight::Packet { from: 1, to: 3, way: Channel::Bulk, bytes }
+            if !scripted::decode(3, bytes).frames.is_empty())
     };
     for _ in 0..8 {
         lab.tick(1, 1);

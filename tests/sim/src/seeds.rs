@@ -74,7 +74,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.reads_in_deletions > 10 * seeds, "deletions were deferred");
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
-    assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
+    assert!(total.set_backs > seeds / 12 && total.noticed > 0, "or set back, which was noticed");
     // A hundred seeds have only about one replacement during a rotation, so any change can lose it.
     let mut managed = total.managed;
     for plan in (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.managed) {

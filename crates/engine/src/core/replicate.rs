@@ -127,6 +127,13 @@ impl<W> Core<W> {
         for order in effects.replicate.drain(..) {
             let mut all = self.raft.progress();
             let progress = all.find(|(to, _)| *to == order.to);
+            if progress.is_some_and(|(_, it)| it.probed.is_some_and(|upto| upto > order.upto))
+                && order.upto == order.prev.index
+            {
+                // It repeats a probe whose entries are still in flight, or waiting for the window.
+                self.orders.insert(0, order);
+                continue;
+            }
             let is_replicating = progress
                 .is_some_and(|(_, it)| matches!(it.flow, ReplicationState::Replicate { .. }));
             if !is_replicating {

@@ -3,6 +3,7 @@
 //! | module | tests |
 //! |---|---|
 //! | `changes` | changes of the members, on the leader |
+//! | `lasting` | clusters whose disks and links stay slow |
 //! | `paper` | each claim of the Raft paper, on one node |
 //! | `questions` | what the driver asks the protocol, and its limits, on one node |
 //! | `scripts` | scenarios of a cluster, as readable transcripts in `scripts/` |
@@ -19,6 +20,7 @@ mod changes;
 mod cluster;
 mod early_elections;
 mod host;
+mod lasting;
 mod paper;
 mod questions;
 mod random;

@@ -13,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use hyper::body::{Body, Frame};
 use hyper::{HeaderMap, StatusCode};
 use reqwest::RequestBuilder;
@@ -38,6 +39,8 @@ const BACKOFF: [Duration; 5] = [
 ];
 /// An election message that takes longer is out of date.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most election messages to one peer whose responses are pending.
+const VOTES_IN_FLIGHT: usize = 8;
 /// The shortest and the longest time after which a stream ends. The next packet waits a round trip
 /// for the peer's response, so a stream lasts [`STREAM_ROUND_TRIPS`] of them within these bounds.
 const STREAM_TIME: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
@@ -287,27 +290,29 @@ impl Lane {
         }
     }
 
-    /// Sends each election message as its own request, one after the other.
+    /// Sends each election message as its own request. None waits for the response to the previous
+    /// one, or retries would queue up on a distant link.
     pub(super) async fn run_votes(self, mut queue: mpsc::Receiver<PacketParts>) {
-        while let Some(packet) = queue.recv().await {
-            let body = Bytes::from(packet.concat());
-            for url in &self.urls {
-                let request = self.request(url, "vote").timeout(VOTE_TIMEOUT).body(body.clone());
-                match request.send().await {
-                    Err(error) => self.link.failed(url, describe(&error)),
-                    Ok(response) if !response.status().is_success() => {
-                        self.link.failed(
-                            url,
-                            self.report_rejection(response.status(), response.headers()),
-                        );
+        let packets = futures_util::stream::poll_fn(|context| queue.poll_recv(context));
+        packets.for_each_concurrent(VOTES_IN_FLIGHT, |packet| self.send_vote(packet)).await;
+    }
+
+    async fn send_vote(&self, packet: PacketParts) {
+        let body = Bytes::from(packet.concat());
+        for url in &self.urls {
+            let request = self.request(url, "vote").timeout(VOTE_TIMEOUT).body(body.clone());
+            match request.send().await {
+                Err(error) => self.link.failed(url, describe(&error)),
+                Ok(response) if !response.status().is_success() => {
+                    self.link
+                        .failed(url, self.report_rejection(response.status(), response.headers()));
+                }
+                Ok(response) => {
+                    self.link.succeeded();
+                    if response.headers().contains_key(super::STRANGER) {
+                        self.lost.disowned();
                     }
-                    Ok(response) => {
-                        self.link.succeeded();
-                        if response.headers().contains_key(super::STRANGER) {
-                            self.lost.disowned();
-                        }
-                        break;
-                    }
+                    break;
                 }
             }
         }
