@@ -20,7 +20,7 @@ const T: u64 = 20 * TICK;
 #[derive(Debug)]
 enum Event {
     Tick,
-    Deliver(Packet),
+    Deliver(Box<Packet>),
     Synced(IoToken),
     LeaderGone(NodeId),
 }
@@ -104,7 +104,7 @@ impl Cluster {
                 drop(host.step(Input::Tick, &[], &mut sent));
                 self.at(time + TICK, id, Event::Tick);
             }
-            Event::Deliver(packet) => drop(host.receive(packet, &mut sent)),
+            Event::Deliver(packet) => drop(host.receive(*packet, &mut sent)),
             Event::Synced(io) => {
                 drop(host.sync(io, &mut sent));
                 self.syncing.retain(|other| *other != id);
@@ -136,7 +136,7 @@ impl Cluster {
             let last = self.lanes.entry((id, to, is_append)).or_default();
             *last = earliest.max(*last) + entries * self.conditions.per_entry;
             let arrival = *last;
-            self.at(arrival, to, Event::Deliver(packet));
+            self.at(arrival, to, Event::Deliver(Box::new(packet)));
         }
     }
 
