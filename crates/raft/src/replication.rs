@@ -40,7 +40,8 @@ pub(super) struct Leader {
     heartbeat_elapsed: u32,
     /// Ticks since the election.
     pub(super) age: u32,
-    /// The age of the first quorum check. A follower's first response may take as long as its vote did.
+    /// The age of the first quorum check. A follower's first response may take three times as long as
+    /// its vote did, because both nodes must first connect.
     first_check: u32,
     uncommitted: Uncommitted,
 }
@@ -87,6 +88,7 @@ impl Raft {
     pub(super) fn become_leader(&mut self, out: &mut Effects) {
         assert!(self.role.votes().is_some(), "only votes make a leader");
         let (first, timeout) = (self.last().index.next(), self.config.election_ticks);
+        let grace = self.campaign_ticks.saturating_mul(3).min(timeout.saturating_mul(PATIENCE_MAX));
         let others =
             self.members.current().members().into_iter().filter(|&id| id != self.config.id);
         self.role = Role::Leader(Box::new(Leader {
@@ -99,8 +101,7 @@ impl Raft {
             leaving: BTreeMap::new(),
             heartbeat_elapsed: 0,
             age: 0,
-            first_check: timeout
-                .saturating_add(self.campaign_ticks.min(timeout.saturating_mul(PATIENCE_MAX))),
+            first_check: timeout.saturating_add(grace),
             uncommitted: Uncommitted::default(),
         }));
         self.patience = Patience::default();

@@ -1,8 +1,8 @@
 //! Clusters whose disks and links stay slow while they are judged. `random` heals such faults first,
 //! so it cannot see an election that always times out, or entries that are sent again and again.
 //!
-//! Time is in milliseconds, with the default settings. Each link delivers in order, and has separate
-//! lanes for appends and for other messages, as between real nodes.
+//! Time is in milliseconds, with the default settings. As between real nodes, each link has three lanes
+//! that deliver in order, and connecting one takes a round trip.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,28 @@ enum Event {
     Deliver(Box<Packet>),
     Synced(IoToken),
     LeaderGone(NodeId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Lane {
+    Appends,
+    Votes,
+    Control,
+}
+
+impl Lane {
+    fn of(message: &Message) -> Self {
+        let is_request = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
+        if matches!(message, Message::Append { .. }) {
+            Self::Appends
+        } else if is_request
+            || matches!(message, Message::PreVoteReply { .. } | Message::VoteReply { .. })
+        {
+            Self::Votes
+        } else {
+            Self::Control
+        }
+    }
 }
 
 /// Each sync and each packet takes between three quarters of its time and all of it.
@@ -47,8 +69,8 @@ struct Cluster {
     syncing: Vec<NodeId>,
     /// Nodes that get no appends.
     lagging: Vec<NodeId>,
-    /// The arrival of the last packet, by sender, receiver and whether it was an append.
-    lanes: BTreeMap<(NodeId, NodeId, bool), u64>,
+    /// The arrival of the last packet, by sender and receiver.
+    lanes: BTreeMap<(NodeId, NodeId, Lane), u64>,
     entries_sent: u64,
 }
 
@@ -78,6 +100,8 @@ impl Cluster {
             cluster.at(phase, id, Event::Tick);
         }
         cluster.time_to_write(20 * T);
+        let wait = T + cluster.rng.below(T);
+        cluster.wait(wait);
         cluster
     }
 
@@ -127,13 +151,14 @@ impl Cluster {
                 unreachable!("no log is compacted")
             };
             let (to, entries) = (envelope.to, entries.len() as u64);
-            let is_append = matches!(envelope.message, Message::Append { .. });
-            if is_append && self.lagging.contains(&to) {
+            let lane = Lane::of(&envelope.message);
+            if lane == Lane::Appends && self.lagging.contains(&to) {
                 continue;
             }
             self.entries_sent += entries;
             let earliest = self.now + self.about(self.conditions.round_trip / 2);
-            let last = self.lanes.entry((id, to, is_append)).or_default();
+            let last =
+                self.lanes.entry((id, to, lane)).or_insert(earliest + self.conditions.round_trip);
             *last = earliest.max(*last) + entries * self.conditions.per_entry;
             let arrival = *last;
             self.at(arrival, to, Event::Deliver(Box::new(packet)));
@@ -190,8 +215,6 @@ impl Cluster {
 
     /// Ends the leader's process. If `is_noticed`, the others see its connections close.
     fn kill_leader(&mut self, is_noticed: bool) {
-        let wait = self.rng.below(T);
-        self.wait(wait);
         let leader = self.leader().expect("a leader");
         self.hosts.remove(&leader);
         for id in Vec::from_iter(self.hosts.keys().copied().filter(|_| is_noticed)) {
