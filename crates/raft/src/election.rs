@@ -18,8 +18,8 @@
 //! * The timer of a candidate or a voter runs only once its vote is durable, and the others have had
 //!   as long for theirs. It pauses again when the node grants a pre-vote: see [`Patience`].
 //! * A candidate whose timer expires still counts the votes of its term during its next pre-vote.
-//! * Of two pre-candidates, the one with the shorter log or the higher ID withdraws. Both would
-//!   otherwise win their pre-votes, and split the vote.
+//! * Of two pre-candidates, the one with the older log withdraws, or with equal logs the higher ID.
+//!   Both would otherwise win their pre-votes, and split the vote.
 
 use super::message::{Effects, Message};
 use super::quorum::Tally;
@@ -36,7 +36,8 @@ pub(super) const PATIENCE_MAX: u32 = 4;
 /// A node assumes that the others record their votes as slowly as it did.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Patience {
-    /// How long this node has waited for its votes to become durable, since it last had a leader.
+    /// How long this node has waited for its votes to become durable, since it last had a leader or
+    /// granted a pre-vote.
     vote_ticks: u32,
     /// Ticks until the election timer runs again.
     pause: u32,
@@ -275,7 +276,7 @@ impl Raft {
     /// Handles a pre-vote request from `from` for `term`. A rejection carries this node's term, so
     /// that a stale candidate learns it.
     pub(super) fn pre_vote(&mut self, from: NodeId, term: Term, last: LogId, out: &mut Effects) {
-        // The response would wait for the vote. It could then overtake it, and make the candidate
+        // The response would wait for the disk, and could then overtake the vote. The candidate would
         // begin another term.
         if self.is_recording_vote() {
             return;

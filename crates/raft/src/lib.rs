@@ -9,7 +9,8 @@
 //! Time is divided into *terms*. In each term at most one node *leads*, and the others *follow* it.
 //! A follower that does not hear from a leader for a random time asks the others whether they would
 //! vote for it (*pre-candidate*). With a quorum of pre-votes it enters a new term and asks for
-//! their votes (*candidate*).
+//! their votes (*candidate*). On slow disks and links, votes may arrive after a time-out, and a
+//! pre-candidate may withdraw. The diagram omits this: see `election`.
 //!
 //! ```text
 //!               time-out               majority of promises
@@ -152,7 +153,8 @@ pub struct Raft {
     /// The last [`Effects::commit`].
     published: Index,
     applied: Index,
-    /// Ticks since this node heard from its leader, granted a vote or changed its role.
+    /// Ticks since this node heard from its leader, granted a vote or changed its role, except those
+    /// for which the timer was paused.
     elapsed: u32,
     /// The shortest timeout that can be drawn. It is below `election_ticks` only in an early
     /// election: see `liveness`.
@@ -161,7 +163,7 @@ pub struct Raft {
     timeout: u32,
     /// Pre-votes since the last contact with a leader, including the current one.
     pre_votes: u32,
-    /// Ticks since this node's vote for itself became durable.
+    /// Ticks since this node's vote for itself became durable. Meaningful while it counts votes.
     campaign_ticks: u32,
     patience: election::Patience,
     /// Ticks since a leader was heard, or since the start. Leases depend on it: see `lease`.

@@ -21,8 +21,9 @@
 //! follower again.
 //!
 //! *Early elections.* A long election timeout protects a slow leader, so it serves no purpose after
-//! a start or the leader's exit. The node then uses a timeout of a few heartbeats, or of one after the
-//! exit. Each campaign doubles it, because votes may take longer, and the next leader restores it.
+//! a start or the leader's exit. The node then uses a timeout of a few heartbeats, or of a single
+//! heartbeat after an exit. Each campaign doubles it, because votes may take longer, and the next
+//! leader restores it.
 
 use std::cmp::Reverse;
 

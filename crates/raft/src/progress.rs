@@ -43,6 +43,8 @@ pub struct Progress {
     pub flow: ReplicationState,
     /// The last entry of the probe in flight, if it has entries.
     pub probed: Option<Index>,
+    /// Whether that probe was repeated without its entries.
+    pub is_repeated: bool,
     /// Ticks since the follower's last message.
     pub silent_ticks: u32,
     /// The newest read round that it has confirmed.
@@ -61,6 +63,7 @@ impl Progress {
             next,
             flow: ReplicationState::Probe { sent: false },
             probed: None,
+            is_repeated: false,
             silent_ticks: 0,
             read_seq: 0,
             sent_commit: Index(0),
@@ -86,7 +89,7 @@ impl Progress {
     pub(super) fn sent(&mut self, upto: Index) {
         match &mut self.flow {
             ReplicationState::Probe { sent } => {
-                *sent = true;
+                (*sent, self.is_repeated) = (true, false);
                 self.probed = (upto >= self.next).then_some(upto);
             }
             ReplicationState::Replicate { inflight } => {
@@ -101,13 +104,21 @@ impl Progress {
         }
     }
 
+    /// The part of an acknowledgement that counts. If the probe was lost, a response to its repetition
+    /// may cover entries that the follower has never compared with this leader's. They can differ if a
+    /// rolled-back cluster has reused a term, so the entries are sent once more.
+    pub(super) fn credible(&self, matched: Index) -> Index {
+        let is_beyond = self.probed.is_some_and(|upto| matched > upto);
+        if self.is_repeated && is_beyond { self.next.prev() } else { matched }
+    }
+
     /// Records that the follower has the log up to `matched`. The leader's log begins after `base`.
     pub(super) fn accepted(&mut self, matched: Index, base: Index) {
         self.matched = self.matched.max(matched);
         let caught = self.matched;
         let is_probe_answer = matched.next() >= self.next;
-        if matched.next() == self.next {
-            // It answers an empty repetition, so the entries of the probe were probably lost.
+        if self.is_repeated && matched.next() == self.next {
+            // It answers the repetition, so the entries of the probe were probably lost.
             self.probed = None;
         }
         self.next = self.next.max(caught.next());

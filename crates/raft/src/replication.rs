@@ -3,8 +3,8 @@
 //!
 //! A leader sends entries as soon as it has appended them to its log, before its own disk has them.
 //! It counts its own copy like any other: when it is durable (thesis 10.2.1). A follower accepts an
-//! append that matches its log, truncates only conflicting entries, and acknowledges no more than
-//! the append covered.
+//! append that matches its log, truncates only conflicting entries, and acknowledges only entries
+//! that this leader's appends have covered, or that are committed.
 //!
 //! Heartbeats detect lost messages: when a lagging follower responds to one, the leader sends an
 //! append that it must accept or reject.
@@ -104,7 +104,7 @@ impl Raft {
             first_check: timeout.saturating_add(grace),
             uncommitted: Uncommitted::default(),
         }));
-        self.patience = Patience::default();
+        (self.patience, self.pre_votes) = (Patience::default(), 0);
         self.append_own(first, AppendSource::Noop, out);
         self.pass_log_on(out);
     }
@@ -277,6 +277,7 @@ impl Raft {
     ) {
         let (base, last) = (self.terms.base().index, self.last().index);
         let Some(progress) = self.heard(from, read_seq) else { return };
+        let matched = progress.credible(matched);
         if matched > last {
             // The follower has an entry of this term that this node lacks. Only the leader of a
             // term creates its entries, so this node led the term before and its disk was rolled
@@ -340,7 +341,8 @@ impl Raft {
         let is_behind = progress.matched < last;
         match &mut progress.flow {
             ReplicationState::Probe { .. } if progress.probed.is_some() => {
-                self.probe_window(from, out)
+                progress.is_repeated = true;
+                self.probe_window(from, out);
             }
             ReplicationState::Probe { sent } => {
                 *sent = false;
@@ -415,8 +417,7 @@ impl Raft {
         self.write(entries, out);
         self.commit = self.commit.max(commit.min(last_new));
         self.agreed = self.agreed.max(last_new);
-        // An empty append may repeat a probe that was lost. The leader must then send even committed
-        // entries again, because only they show whether a rolled-back cluster has reused a term.
+        // An empty append may repeat a probe, and its response tells whether that has arrived.
         let matched = if last_new == prev.index { self.agreed } else { last_new.max(self.commit) };
         self.send(from, Message::Accepted { matched, read_seq });
     }

@@ -122,7 +122,7 @@ impl<W> Core<W> {
 
     /// Takes the orders of a protocol step. When the protocol probes a follower, or an order does
     /// not continue the last one, the protocol has started again from an earlier entry. Then older
-    /// orders and the bytes in flight no longer count.
+    /// orders and the bytes in flight no longer count. The empty repetition of a probe resets nothing.
     pub(super) fn take_orders(&mut self, effects: &mut Effects) {
         for order in effects.replicate.drain(..) {
             let mut all = self.raft.progress();
@@ -130,7 +130,7 @@ impl<W> Core<W> {
             if progress.is_some_and(|(_, it)| it.probed.is_some_and(|upto| upto > order.upto))
                 && order.upto == order.prev.index
             {
-                // It repeats a probe whose entries are still in flight, or waiting for the window.
+                // It goes first, because the rest of the probe may be waiting for the window.
                 self.orders.insert(0, order);
                 continue;
             }
