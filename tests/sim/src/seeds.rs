@@ -75,15 +75,15 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
     assert!(total.set_backs > seeds / 12 && total.noticed > 0, "or set back, which was noticed");
-    // A hundred seeds have only about one replacement during a rotation, so any change can lose it.
+    // Some situations occur about once in a hundred seeds, so any change can lose them.
     let mut managed = total.managed;
     for plan in (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.managed) {
-        if managed.replacements_in_rotations > 0 {
+        if managed.missing().is_none() {
             break;
         }
         managed.add(&run(plan).managed);
     }
-    managed.assert_exercised();
+    assert_eq!(managed.missing(), None, "no seed has reached this situation");
     total.copies.assert_exercised();
     total.io_faults.assert_exercised(seeds);
     total.minority.assert_exercised(seeds);

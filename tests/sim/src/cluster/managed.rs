@@ -66,14 +66,17 @@ impl ManagedReport {
         self.copied_rosters += other.copied_rosters;
     }
 
-    /// Fails if a long run has missed one of the situations.
-    pub(crate) fn assert_exercised(&self) {
-        assert!(self.rotations > 0 && self.abandoned_cas > 0, "CAs were rotated and abandoned");
-        assert!(self.agent_crashes > 0, "agents crashed between their steps");
-        assert!(self.joins > 0 && self.replacements > 0, "machines joined and replaced members");
-        assert!(self.replacements_in_rotations > 0, "members were replaced during rotations");
-        assert!(self.host_changes > 0, "the extra hosts changed");
-        assert!(self.token_races > 0 && self.join_retries > 0, "machines raced and retried");
+    /// A situation that no seed has reached yet.
+    pub(crate) fn missing(&self) -> Option<&'static str> {
+        let situations = [
+            (self.rotations > 0 && self.abandoned_cas > 0, "CAs were rotated and abandoned"),
+            (self.agent_crashes > 0, "agents crashed between their steps"),
+            (self.joins > 0 && self.replacements > 0, "machines joined and replaced members"),
+            (self.replacements_in_rotations > 0, "members were replaced during rotations"),
+            (self.host_changes > 0, "the extra hosts changed"),
+            (self.token_races > 0 && self.join_retries > 0, "machines raced and retried"),
+        ];
+        situations.into_iter().find(|(is_reached, _)| !is_reached).map(|(_, name)| name)
     }
 }
 
