@@ -190,16 +190,22 @@ fn changes_in_the_compact_layout_fit_a_small_reserve() {
     assert_eq!(open(Arc::new(disk)).check().unwrap().entries, 380);
 }
 
+/// A checkpoint of 100 keys, in which the call after the first `calls` finds the disk full.
+fn checkpoint_failing_after(calls: u64) -> (SimDisk, Db, store::CheckpointJob) {
+    let disk = SimDisk::new(1);
+    let mut db = open(Arc::new(disk.clone()));
+    fill(&mut db, Rules(7), 1, 100);
+    let job = db.begin_checkpoint().unwrap().unwrap();
+    disk.begin_fault(FULL_ONCE, calls);
+    (disk, db, job)
+}
+
 #[test]
 fn a_failed_sync_is_not_waited_out() {
     let mut failed_syncs = 0;
     for calls in 0.. {
-        let disk = SimDisk::new(1);
-        let mut db = open(Arc::new(disk.clone()));
-        fill(&mut db, Rules(7), 1, 100);
-        let job = db.begin_checkpoint().unwrap().unwrap();
         // A sync reports a full disk if the file system delays allocation.
-        disk.begin_fault(FULL_ONCE, calls);
+        let (disk, _db, job) = checkpoint_failing_after(calls);
         let throttle = Waiting::new(&disk, 1, true);
         let result = job.run_throttled(&throttle);
         let Some(call) = disk.failed_call() else { break };
@@ -235,11 +241,7 @@ impl Throttle for Promising {
 #[test]
 fn a_waiting_checkpoint_neither_blocks_nor_undoes_a_promise() {
     for calls in 0.. {
-        let disk = SimDisk::new(1);
-        let mut db = open(Arc::new(disk.clone()));
-        fill(&mut db, Rules(7), 1, 100);
-        let job = db.begin_checkpoint().unwrap().unwrap();
-        disk.begin_fault(FULL_ONCE, calls);
+        let (disk, db, job) = checkpoint_failing_after(calls);
         let result = job.run_at(&Promising(Arc::new(Mutex::new(db))));
         let Some(call) = disk.failed_call() else { break };
         if call.action == "pwrite" {
