@@ -13,6 +13,7 @@ use super::body::Body;
 use super::error::Error;
 use super::origin::{ClusterId, Origin, Use};
 use super::path::escape;
+use super::retries::random_key;
 use super::task::locked;
 
 /// Whether a request is safe to retry when its outcome is unknown.
@@ -50,10 +51,16 @@ pub(super) struct Call {
     pub(super) origin: Option<Origin>,
     /// Whether [`Answer::failed_bound`] is a result instead of an error.
     pub(super) accepts_failed_bound: bool,
-    /// Set for a lock request, which a stopping node removes from the queue. Its idempotency key would
-    /// only find the removed place again, so the retry gets a new key, and stores it here.
-    pub(super) renewed_key: Option<Arc<Mutex<Option<String>>>>,
+    /// Set for a lock request that has an idempotency key.
+    pub(super) queue_key: Option<QueueKey>,
 }
+
+/// The idempotency key under which a lock request is queued, if that is not its first one.
+///
+/// A stopping node removes its waiters from the queue. The old key would only find the removed place again,
+/// so the retry needs a new one. The request that cancels the wait shares this value.
+#[derive(Clone, Debug, Default)]
+pub(super) struct QueueKey(Arc<Mutex<Option<String>>>);
 
 impl Call {
     pub(super) fn new(method: Method, path: impl Into<String>, kind: Kind) -> Self {
@@ -70,7 +77,7 @@ impl Call {
             urgent: false,
             accepts_failed_bound: false,
             origin: None,
-            renewed_key: None,
+            queue_key: None,
         }
     }
 
@@ -116,9 +123,16 @@ impl Call {
         self
     }
 
-    /// Uses the key that a retry of this call, or of one that shares [`Self::renewed_key`], has chosen.
-    pub(super) fn with_renewed_key(self) -> Self {
-        match self.renewed_key.as_ref().and_then(|key| locked(key).clone()) {
+    /// Makes a lock request take a new place in the queue. Other requests stay as they are.
+    pub(super) fn requeued(self) -> Self {
+        let Some(QueueKey(shared)) = &self.queue_key else { return self };
+        let key = locked(shared).insert(random_key()).clone();
+        self.header("idempotency-key", key)
+    }
+
+    /// Makes the request refer to the latest place of the lock request whose [`QueueKey`] it shares.
+    pub(super) fn for_latest_place(mut self) -> Self {
+        match self.queue_key.take().and_then(|QueueKey(shared)| locked(&shared).clone()) {
             Some(key) => self.header("idempotency-key", key),
             None => self,
         }

@@ -1,6 +1,5 @@
 //! Locks with fencing tokens. The service rejects writes with a stale token.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::call::{Call, Kind};
+use super::call::{Call, Kind, QueueKey};
 use super::error::Error;
 use super::grace::Grace;
 use super::keys::none_if_missing;
@@ -155,9 +154,7 @@ impl Drop for Cancelled<'_> {
         let client = self.client.without_timeout();
         self.client.give_back(std::mem::take(&mut self.place), async move {
             // If this fails, the queue position is released when its lease expires.
-            if let Ok((lock, origin)) =
-                client.send_lock(Call { renewed_key: None, ..again.with_renewed_key() }).await
-            {
+            if let Ok((lock, origin)) = client.send_lock(again.for_latest_place()).await {
                 drop(client.unlock_at(&lock, origin).await);
             }
         });
@@ -199,7 +196,7 @@ impl Client {
         let origin = how.lease.and_then(|id| self.lease_origin(id));
         let origin = origin.as_ref();
         let mut call = self.named(request(name, how, origin, false));
-        call.renewed_key = call.has_header("idempotency-key").then(Arc::default);
+        call.queue_key = call.has_header("idempotency-key").then(QueueKey::default);
         let place = format!("{} {:?}", call.path, how.lease);
         if how.lease.is_some() {
             // A new request with the same lease gets the same queue position, so wait for any
@@ -209,8 +206,8 @@ impl Client {
         // The service deduplicates retries, so this request immediately returns the queue position
         // or the lock of the original one.
         let now = LockOptions { wait: how.wait.map(|_| Duration::ZERO), ..how.clone() };
-        let (headers, renewed_key) = (call.headers.clone(), call.renewed_key.clone());
-        let again = Call { headers, renewed_key, ..request(name, &now, origin, false) };
+        let (headers, queue_key) = (call.headers.clone(), call.queue_key.clone());
+        let again = Call { headers, queue_key, ..request(name, &now, origin, false) };
         // Without an idempotency key or a lease, the service would treat the retry as a new
         // request.
         let is_known = again.has_header("idempotency-key");

@@ -10,7 +10,6 @@ use super::call::{Answer, Call, Kind};
 use super::connect;
 use super::error::{Error, OTHER_CLUSTER, Outcome};
 use super::rejection::keep_unknown_outcome;
-use super::task::locked;
 use super::transport::Client;
 
 /// Longest pause between two attempts.
@@ -114,12 +113,8 @@ impl<'a> Retries<'a> {
                 break error;
             }
             // After an unknown outcome, the old key may still have a place in the queue.
-            if let Some(key) = &self.call.renewed_key
-                && error.is("draining")
-                && !self.unknown
-            {
-                *locked(key) = Some(random_key());
-                self.call = self.call.with_renewed_key();
+            if error.is("draining") && !self.unknown {
+                self.call = self.call.requeued();
             }
             endpoints.switch_from(node);
             // Try all nodes once before the first pause.
