@@ -25,7 +25,7 @@ pub struct Release {
     streams: SetOnce<()>,
     /// The requests and streams that may last until their release.
     waiters: AtomicUsize,
-    rejects_waiters: AtomicBool,
+    ends_at_next_wait: AtomicBool,
 }
 
 /// Counts in [`Release::waiters`] until it is dropped.
@@ -48,8 +48,8 @@ impl Release {
 
     /// Releases the connection as soon as it gets a waiter. A client whose watch has ended may retry on
     /// its other connection to this node, and those watches would all end together.
-    pub fn reject_waiters(&self) {
-        self.rejects_waiters.store(true, Ordering::Relaxed);
+    pub fn end_at_next_wait(&self) {
+        self.ends_at_next_wait.store(true, Ordering::Relaxed);
     }
 
     /// Whether the client has a watch, a long poll or the like, which it will reopen elsewhere at once.
@@ -67,7 +67,7 @@ impl Release {
 
     /// Like [`Self::reached`], but counts as a waiter meanwhile.
     pub async fn wait(&self, step: Releasing) {
-        if self.rejects_waiters.load(Ordering::Relaxed) {
+        if self.ends_at_next_wait.load(Ordering::Relaxed) {
             self.advance_to(Releasing::Streams);
         }
         self.waiters.fetch_add(1, Ordering::Relaxed);

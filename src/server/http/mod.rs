@@ -77,9 +77,9 @@ async fn release_clients(connections: &OpenConnections, context: &RequestContext
     let Some(start) = handle.draining_since() else { return };
     // The other half is for the requests that are still running then.
     let budget = context.config.http.drain_timeout / 2;
-    let (clients, balanced) = connections.begin_release();
-    let requests = balanced.release(Releasing::Requests, start + budget.min(REQUESTS_TIME));
-    let streams = clients.release(Releasing::Streams, start + budget);
+    let clients = connections.begin_release();
+    let requests = clients.balanced.release(Releasing::Requests, start + budget.min(REQUESTS_TIME));
+    let streams = clients.all.release(Releasing::Streams, start + budget);
     tokio::select! {
         biased;
         _ = join(requests, streams) => {}

@@ -37,7 +37,7 @@ pub use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub use in_flight::InFlightPermit;
 pub use listeners::Listeners;
-pub use release::{OpenConnections, WaitingClients};
+pub use release::{OpenConnections, PendingReleases, WaitingClients};
 pub use routes::{Endpoint, ResponseFuture, Routes, Shortcuts};
 pub use streams::Streams;
 

@@ -54,10 +54,9 @@ pub struct OpenConnections {
 }
 
 impl OpenConnections {
-    /// Returns all clients that wait for something, and those of them that are behind a load balancer.
-    /// Releases the other connections of load balancers at once. The connections of other members stay
-    /// as they are, because they deliver the changes.
-    pub fn begin_release(&self) -> (WaitingClients, WaitingClients) {
+    /// Finds the clients that wait for something, and releases the other connections of load balancers at
+    /// once. The connections of other members stay as they are, because they deliver the changes.
+    pub fn begin_release(&self) -> PendingReleases {
         let (mut all, mut balanced) = (Vec::new(), Vec::new());
         for connection in self.table.connections().iter().filter(|it| !it.is_peer()) {
             let release = &connection.release;
@@ -68,10 +67,10 @@ impl OpenConnections {
             } else if is_balanced {
                 release.advance_to(Releasing::Streams);
             } else {
-                release.reject_waiters();
+                release.end_at_next_wait();
             }
         }
-        (WaitingClients(all), WaitingClients(balanced))
+        PendingReleases { all: WaitingClients(all), balanced: WaitingClients(balanced) }
     }
 
     /// Releases all remaining connections, and waits until they have finished their requests.
@@ -81,6 +80,14 @@ impl OpenConnections {
         }
         self.counted.closed().await;
     }
+}
+
+/// The clients that a stopping node releases gradually.
+#[derive(Debug)]
+pub struct PendingReleases {
+    pub all: WaitingClients,
+    /// Those of `all` that are behind a load balancer.
+    pub balanced: WaitingClients,
 }
 
 /// Oldest first, so that the connections of one process tend to leave together.
@@ -93,11 +100,19 @@ impl WaitingClients {
         let mut due = Instant::now();
         let mut rest = release_group(&self.0, step);
         while !rest.is_empty() {
-            // Long polls leave before the watches, which then have more time.
+            // Clients that have left on their own give the others more time. Counting them after each
+            // group would take quadratic time, so the pace holds for an eighth of the remaining groups.
             let waiting = rest.iter().filter(|it| it.has_waiters()).count();
-            due += pause_between_groups(GROUP + waiting, deadline.saturating_duration_since(due));
-            sleep_until(due).await;
-            rest = release_group(rest, step);
+            let time = deadline.saturating_duration_since(due);
+            let pause = pause_between_groups(GROUP + waiting, time);
+            for _ in 0..=waiting / (8 * GROUP) {
+                due += pause;
+                sleep_until(due).await;
+                rest = release_group(rest, step);
+                if rest.is_empty() {
+                    return;
+                }
+            }
         }
     }
 }
