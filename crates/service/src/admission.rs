@@ -158,7 +158,7 @@ pub fn admit(server: &RequestContext, caller: &Tenant, class: Class) -> Result<P
 
 /// Admits one part of a batch.
 #[inline]
-pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+pub(crate) fn batch_part_permit(context: &RequestContext) -> Result<Permit, ApiError> {
     if context.is_released() {
         return Err(ApiError::shutting_down());
     }

@@ -224,7 +224,7 @@ async fn propose_batch(
     writes: Vec<Write>,
 ) -> Result<Vec<Result<BatchWrite, ApiError>>, ApiError> {
     // A shutdown waits for this entry, not for the whole request.
-    let _permit = admission::request_permit(context)?;
+    let _permit = admission::batch_part_permit(context)?;
     let committed = propose(context, options, Command::Batch(writes))
         .await
         .and_then(|committed| typed!(committed, Applied::Batch { outcomes } => outcomes))
