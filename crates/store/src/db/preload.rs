@@ -57,8 +57,9 @@ impl Preload {
     }
 }
 
-/// Requests `bytes`, and waits for the byte at `awaited`. Reading all of them would copy them, and its readahead
-/// would create large folios, which slow down later writes. Touching the map would add them to the process's RSS.
+/// Requests `bytes`, and waits for the byte at `awaited`. Reading the pages would copy them, and the kernel's
+/// readahead would create large folios, which slow down later writes. Touching them through the map would add them
+/// to the process's RSS.
 fn request_and_wait(map: &PageMap, bytes: Range<u64>, awaited: u64) -> Result<(), StoreError> {
     let len = usize::try_from(bytes.end - bytes.start).expect("a few chunks");
     map.cache().request(&mut [Extent { page: bytes.start / PAGE as u64, len }]);
