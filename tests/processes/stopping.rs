@@ -18,6 +18,8 @@ const AT_ONCE: &str = "releasing all clients";
 const WATCHES: usize = 400;
 /// A node that lags by this much releases everybody.
 const STALENESS_MAX: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for a leader.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 fn open_watches(node: &Node) -> Vec<Events> {
     (0..WATCHES).map(|_| watch(node.addr, QUERY, None)).collect()
@@ -159,6 +161,35 @@ fn a_wait_for_a_lock_continues_on_another_node() {
     assert!(runtime.block_on(holder.unlock(&lock)).unwrap());
     runtime.block_on(plain).unwrap().unwrap();
     runtime.block_on(guarded).unwrap().unwrap();
+}
+
+#[test]
+fn a_stop_during_an_election_keeps_the_watches_for_the_next_leader() {
+    no_pauses();
+    repeat_if_too_slow(ELECTION_WAIT, |_| {
+        let mut cluster = Cluster::start(3, "");
+        let leader = cluster.leader_after(0).0;
+        let (at, voter) = ((leader + 1) % 3, (leader + 2) % 3);
+        let mut watches = open_watches(&cluster.nodes[at]);
+        cluster.nodes[voter].signal(Signal::STOP);
+        cluster.nodes[leader].kill();
+        let dead = cluster.nodes[leader].id;
+        let (node, voter) = (&cluster.nodes[at], &cluster.nodes[voter]);
+        wait("the election has begun", || node.status()?["leader"].is_null().then_some(()));
+        if_within(STALENESS_MAX * 3 / 2, || {
+            if_within(ELECTION_WAIT, || {
+                node.signal(Signal::TERM);
+                wait("the node drains", || node.log_tail().contains("draining").then_some(()));
+                voter.signal(Signal::CONT);
+                wait("the election has ended", || voter.number("leader").filter(|id| *id != dead));
+                voter.client().write("size", "small");
+            })?;
+            assert!(until_released(&mut watches[0]).is_empty());
+            let revision = voter.client().write("color", "blue");
+            assert_eq!(watches[WATCHES - 1].news().id, Some(revision));
+            Some(())
+        })?
+    });
 }
 
 #[test]
