@@ -76,6 +76,7 @@ def its_turn(service):
     mmapd stands still outside of its turns, so a checkpoint that it has put off slows down its own next turn. etcd gets
     the time to finish: its followers may have entries left to apply.
     """
+    service.all_run()
     warm(service)
     nodes = list(service.processes) if isinstance(service, Mmapd) else []
     for node in nodes:
@@ -138,7 +139,8 @@ class Service:
     def all_run(self):
         for node, process in self.processes.items():
             if process.poll() is not None:
-                raise SystemExit(f"{self.name} ended: {(self.folder / f'{node}.log').read_text()[-300:]}")
+                log = (self.folder / f"{node}.log").read_text()
+                raise SystemExit(f"node {node} of {self.name} ended with {process.returncode}: {log[-2000:]}")
         return True
 
     def kill(self, node):
