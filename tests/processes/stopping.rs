@@ -9,7 +9,7 @@ use client::{Client, LockOptions};
 use rustix::process::Signal;
 
 use crate::sse::{Events, watch};
-use crate::support::process::{Cluster, Node, metric, wait};
+use crate::support::process::{Cluster, Node, metric, wait, wait_at_most};
 use crate::support::timing::{if_within, no_pauses, repeat_if_too_slow};
 
 const QUERY: &str = "key=color";
@@ -163,6 +163,7 @@ fn a_wait_for_a_lock_continues_on_another_node() {
     runtime.block_on(guarded).unwrap().unwrap();
 }
 
+/// The stopping node often wins that election, and must then hand over to the live voter.
 #[test]
 fn a_stop_during_an_election_keeps_the_watches_for_the_next_leader() {
     no_pauses();
@@ -181,7 +182,8 @@ fn a_stop_during_an_election_keeps_the_watches_for_the_next_leader() {
                 node.signal(Signal::TERM);
                 wait("the node drains", || node.log_tail().contains("draining").then_some(()));
                 voter.signal(Signal::CONT);
-                wait("the election has ended", || voter.number("leader").filter(|id| *id != dead));
+                let new_leader = || voter.number("leader").filter(|id| *id != dead);
+                wait_at_most(ELECTION_WAIT, "the election has ended", new_leader);
                 voter.client().write("size", "small");
             })?;
             assert!(until_released(&mut watches[0]).is_empty());
