@@ -17,7 +17,7 @@ fn started_nodes(lease: Option<u64>) -> impl Iterator<Item = One> {
     })
 }
 
-fn ticks_to_campaign(node: &mut One) -> u32 {
+pub(crate) fn ticks_to_campaign(node: &mut One) -> u32 {
     let campaigns =
         |_: &u32| node.tick(1).iter().any(|sent| matches!(sent.message, Message::PreVote { .. }));
     (1..=4 * ELECTION).find(campaigns).expect("a campaign")

@@ -6,6 +6,7 @@
 //! | `lasting` | clusters whose disks and links stay slow |
 //! | `paper` | each claim of the Raft paper, on one node |
 //! | `questions` | what the driver asks the protocol, and its limits, on one node |
+//! | `slow_disks` | elections and leadership while a sync is late, on one node |
 //! | `scripts` | scenarios of a cluster, as readable transcripts in `scripts/` |
 //! | `random` | clusters under random faults, with the paper's invariants after each event |
 //!
@@ -25,3 +26,4 @@ mod paper;
 mod questions;
 mod random;
 mod scripts;
+mod slow_disks;

@@ -45,7 +45,16 @@ impl One {
     }
 
     pub(crate) fn step(&mut self, input: Input, entries: &[Entry]) -> Vec<Envelope> {
+        self.step_without_sync(input, entries);
+        self.sync()
+    }
+
+    /// Whatever it sends is returned by the next [`Self::sync`].
+    pub(crate) fn step_without_sync(&mut self, input: Input, entries: &[Entry]) {
         let _ = self.host.step(input, entries, &mut self.sent);
+    }
+
+    pub(crate) fn sync(&mut self) -> Vec<Envelope> {
         self.host.sync_all(&mut self.sent);
         self.said()
     }
