@@ -3,7 +3,7 @@
 //! Members hold the same data, so often all disks fill at once. A node may exit only with an error
 //! that cannot be retried: see [`Sim::failed`].
 
-use testing::{IoFault, SimDisk};
+use testing::{IoFault, SimDisk, Stored};
 
 use super::{Happening, Sim};
 
@@ -50,12 +50,22 @@ impl Sim {
         for (place, node) in running.into_iter().enumerate() {
             if is_everywhere || place == chosen {
                 let disk = self.nodes[node].disk.clone();
-                disk.begin_fault(fault, self.rng.below(16));
+                disk.begin_fault(self.survivable(fault, node), self.rng.below(16));
                 let longest = if self.rng.below(2) == 0 { 200_000 } else { 2_000_000 };
                 let length = 20_000 + self.rng.below(longest);
                 self.later(length, Happening::EndIoFault { disk });
             }
         }
+    }
+
+    /// A node that waits for space may be clearing what an earlier fault has left. If that write ended
+    /// within a sector, no later one might repair it: see [`Stored::OddBytes`].
+    fn survivable(&self, fault: IoFault, node: usize) -> IoFault {
+        let is_waiting = self.nodes[node].core.as_ref().is_some_and(|it| it.waits_for_space());
+        if is_waiting && fault.stored == Stored::OddBytes {
+            return IoFault { stored: Stored::Half, ..fault };
+        }
+        fault
     }
 
     pub(super) fn end_io_fault(&mut self, disk: &SimDisk) {
