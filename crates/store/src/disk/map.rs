@@ -841,13 +841,17 @@ impl PageMap {
     /// Empties the slots of a page or a run. Returns the heap page if there was one.
     fn unpublish(&self, page: u64, pages: u64) -> *mut HeapPage {
         let slot = self.slot_for_writing(page);
-        // Readers may change FILE to VERIFIED at any time. A swap handles both, a check before it
-        // could not.
-        let was = slot.swap(LIMBO_FILE, Ordering::AcqRel);
-        let in_file = was == FILE || was == VERIFIED;
-        assert!(in_file || !is_mark(was), "page {page} is not readable");
-        if !in_file {
-            slot.store(LIMBO_HEAP, Ordering::Release);
+        // One atomic step, because readers may change FILE to VERIFIED at any time, and a checkpoint
+        // may fill a heap page's place in the file with zeros.
+        let was = slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
+            if is_mark(was) {
+                (was == FILE || was == VERIFIED).then_some(LIMBO_FILE)
+            } else {
+                Some(LIMBO_HEAP)
+            }
+        });
+        let was = was.unwrap_or_else(|_| panic!("page {page} is not readable"));
+        if !is_mark(was) {
             return was;
         }
         for tail in page + 1..page + pages {
@@ -1185,6 +1189,29 @@ impl FileWriter {
 #[cfg(all(test, not(miri)))]
 mod tests {
     use super::faults::{describe, register};
+    use super::{HeapPage, PAGE, PageMap};
+    use crate::disk::{Disk as _, FileKind, LinuxDisk};
+
+    /// A checkpoint fills the gaps between its pages while the node's thread hides replaced ones.
+    #[test]
+    fn the_place_of_a_heap_page_stays_writable_while_the_page_is_hidden() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = LinuxDisk::new(None).create(&dir.path().join("db"), FileKind::Db, 1 << 20);
+        let mut writer = PageMap::open(file.unwrap(), std::iter::empty());
+        let map = std::sync::Arc::clone(writer.map());
+        std::thread::scope(|scope| {
+            let node = scope.spawn(|| {
+                for _ in 0..200_000 {
+                    map.put(0, HeapPage::run(&[1]));
+                    map.hide([(0, 1)]);
+                    map.reclaim(|_, _| {});
+                }
+            });
+            while !node.is_finished() {
+                writer.extend(0, &[0; PAGE]).unwrap();
+            }
+        });
+    }
 
     #[test]
     fn a_fault_is_named_while_its_map_is_noted() {
