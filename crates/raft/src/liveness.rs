@@ -93,7 +93,8 @@ impl Raft {
     }
 
     /// The best transfer target: the voter with the longest log among those that responded within
-    /// an election timeout. Among equals it is the nearest.
+    /// an election timeout. Among equals it is the nearest. A new leader knows no logs yet, and prefers
+    /// those that took part in its election.
     #[must_use]
     pub fn most_caught_up(&self) -> Option<NodeId> {
         self.most_caught_up_among(|_| true)
@@ -104,7 +105,7 @@ impl Raft {
     pub fn most_caught_up_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         self.heard_voters()
             .filter(|(id, _)| is_eligible(*id))
-            .max_by_key(|(id, it)| (it.matched, Reverse(it.distance), *id))
+            .max_by_key(|(id, it)| (it.matched, it.has_responded, Reverse(it.distance), *id))
             .map(|(id, _)| id)
     }
 

@@ -47,6 +47,9 @@ pub struct Progress {
     pub(super) is_repeated: bool,
     /// Ticks since the follower's last message.
     pub silent_ticks: u32,
+    /// Whether it has responded in this term. A new leader counts silent ticks from its election, so
+    /// a dead follower seems as recent as a live one.
+    pub(super) has_responded: bool,
     /// The newest read round that it has confirmed.
     pub(super) read_seq: u64,
     /// The newest commit index sent to the follower, capped at the entries that it has.
@@ -65,6 +68,7 @@ impl Progress {
             probed: None,
             is_repeated: false,
             silent_ticks: 0,
+            has_responded: false,
             read_seq: 0,
             sent_commit: Index(0),
             distance: 0,

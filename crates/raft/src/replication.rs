@@ -86,14 +86,16 @@ impl Raft {
     /// Turns a candidate into the leader. It appends an empty entry, because only an entry of its
     /// own term can be committed, and with it all entries before it (Raft 5.4.2 and 8).
     pub(super) fn become_leader(&mut self, out: &mut Effects) {
-        assert!(self.role.votes().is_some(), "only votes make a leader");
+        let ballots = std::mem::take(self.role.votes().expect("only votes make a leader"));
         let (first, timeout) = (self.last().index.next(), self.config.election_ticks);
         let grace =
             self.campaign_ticks.saturating_mul(3).min(timeout.saturating_mul(EXTENSION_MAX));
         let others =
             self.members.current().members().into_iter().filter(|&id| id != self.config.id);
+        let progress =
+            |id| Progress { has_responded: ballots.contains_key(&id), ..Progress::new(first) };
         self.role = Role::Leader(Box::new(Leader {
-            progress: others.map(|id| (id, Progress::new(first))).collect(),
+            progress: others.map(|id| (id, progress(id))).collect(),
             first,
             rounds: Rounds::default(),
             lease: Lease::default(),
@@ -267,7 +269,7 @@ impl Raft {
     fn heard(&mut self, from: NodeId, read_seq: u64) -> Option<&mut Progress> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let progress = leader.progress.get_mut(&from)?;
-        progress.silent_ticks = 0;
+        (progress.silent_ticks, progress.has_responded) = (0, true);
         progress.read_seq = progress.read_seq.max(read_seq);
         Some(progress)
     }

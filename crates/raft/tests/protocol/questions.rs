@@ -194,6 +194,8 @@ fn a_node_without_state_campaigns_as_the_last_resort() {
 fn an_operator_may_choose_another_heir() {
     let mut one = One::new(4, 1, &[]);
     one.elect(4);
+    assert_eq!(one.host.raft.most_caught_up(), Some(NodeId(3)), "n2 and n3 have elected it");
+    one.hear(4, 2, Message::HeartbeatReply { read_seq: 0 });
     assert_eq!(one.host.raft.most_caught_up(), Some(NodeId(4)), "nobody has anything");
     one.hear(3, 2, accepted(1));
     assert_eq!(one.host.raft.most_caught_up(), Some(NodeId(3)));

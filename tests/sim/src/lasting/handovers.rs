@@ -153,6 +153,20 @@ fn a_voter_that_is_stopping_or_full_is_no_successor() {
 }
 
 #[test]
+fn a_leader_that_stops_at_its_election_does_not_choose_its_dead_predecessor() {
+    for seed in 1..=10 {
+        let dead = 1 + seed % 3;
+        let mut world = World::of(seed, Lab::settled(3, |_| Files::Lazy, dead));
+        world.lab.kill(dead);
+        assert!(world.wait_until(10 * SECOND, |world| world.leader().is_some()));
+        let elected = world.leader().expect("a leader");
+        world.event(elected, Event::StepDown);
+        world.wait(100 * MS);
+        assert_eq!(world.leader(), Some(1 + 2 + 3 - dead - elected), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_voter_that_is_stopping_campaigns_only_as_the_last_resort() {
     for (stopping, winners) in [(&[2][..], &[3][..]), (&[3], &[2]), (&[2, 3], &[2, 3])] {
         for seed in 1..=5 {

@@ -146,13 +146,7 @@ impl Handle {
     }
 
     async fn give_up_leadership(&self) {
-        let before = self.status();
-        let led = before.role == RoleName::Leader;
-        if led && before.commit_index < before.last_log_index {
-            // Until its first commit, a new leader cannot tell live voters from dead ones, and might
-            // choose its dead predecessor. A read waits for that commit.
-            drop(self.view(Consistency::Linearizable, LAST_ENTRY_TIMEOUT).await);
-        }
+        let led = self.status().role == RoleName::Leader;
         let step_down = Task::Event(Event::StepDown);
         if self.shared.inbox.send(step_down).await.is_err() {
             return;
