@@ -6,7 +6,7 @@
 //! | `lasting` | clusters whose disks and links stay slow |
 //! | `paper` | each claim of the Raft paper, on one node |
 //! | `questions` | what the driver asks the protocol, and its limits, on one node |
-//! | `slow_disks` | elections and leadership while a sync is late, on one node |
+//! | `delays` | elections and leadership while a sync or a vote is late, on one node |
 //! | `scripts` | scenarios of a cluster, as readable transcripts in `scripts/` |
 //! | `random` | clusters under random faults, with the paper's invariants after each event |
 //!
@@ -19,6 +19,7 @@ extern crate mmapd_raft as raft;
 
 mod changes;
 mod cluster;
+mod delays;
 mod early_elections;
 mod host;
 mod lasting;
@@ -26,4 +27,3 @@ mod paper;
 mod questions;
 mod random;
 mod scripts;
-mod slow_disks;

@@ -83,6 +83,13 @@ impl One {
         (0..times).flat_map(|_| self.step(Input::Tick, &[])).collect()
     }
 
+    /// Ticks until n1 asks for pre-votes.
+    pub(crate) fn ticks_to_campaign(&mut self) -> u32 {
+        let limit = 10 * self.host.raft.config().election_ticks;
+        let is_pre_vote = |sent: &Envelope| matches!(sent.message, Message::PreVote { .. });
+        (1..=limit).find(|_| self.tick(1).iter().any(is_pre_vote)).expect("a campaign")
+    }
+
     /// n1 campaigns and everyone else is for it.
     pub(crate) fn elect(&mut self, size: u64) -> Vec<Envelope> {
         let term = self.host.raft.term().0 + 1;

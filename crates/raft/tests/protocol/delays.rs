@@ -1,14 +1,16 @@
 //! The rules that let elections finish on slow disks and links. `lasting` tests their combined effect.
 
 use raft::RoleKind;
+use raft::config::Config;
 use raft::message::{Input, Message};
 use raft::types::{HardState, Index, LogId, NodeId, Term};
 
-use crate::early_elections::ticks_to_campaign;
 use crate::host::payloads;
 use crate::paper::{One, at, received};
 
-const ELECTION: u32 = 20;
+fn timeouts(count: u32) -> u32 {
+    count * Config::new(NodeId(1), 1).election_ticks
+}
 
 fn stall(node: &mut One, ticks: u32) {
     (0..ticks).for_each(|_| node.step_without_sync(Input::Tick, &[]));
@@ -30,11 +32,11 @@ fn voter_gives_the_others_as_long_as_its_own_sync_took() {
         stall(&mut node, sync_ticks);
         let sent = Vec::from_iter(node.sync().into_iter().map(|it| it.message));
         assert_eq!(sent, [Message::VoteReply { granted: true }]);
-        ticks_to_campaign(&mut node)
+        node.ticks_to_campaign()
     };
     let usual = wait_after(0);
-    assert_eq!(wait_after(3 * ELECTION), usual + 3 * ELECTION);
-    assert_eq!(wait_after(10 * ELECTION), usual + 4 * ELECTION, "the extension is limited");
+    assert_eq!(wait_after(timeouts(3)), usual + timeouts(3));
+    assert_eq!(wait_after(timeouts(10)), usual + timeouts(4), "the extension is limited");
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn late_votes_win_the_election_and_late_rejections_do_not_end_the_next_pre_vote(
         let mut node = One::new(3, 1, &[]);
         node.step(Input::Campaign, &[]);
         node.hear(2, 2, Message::PreVoteReply { granted: true });
-        ticks_to_campaign(&mut node);
+        node.ticks_to_campaign();
         for from in [2, 3] {
             node.hear(from, 2, Message::VoteReply { granted });
         }
@@ -77,7 +79,7 @@ fn stalled_leader_steps_down_unless_its_driver_judges_stalls() {
         node.elect(3);
         node.host.raft.leave_stalls_to_driver(does_judge);
         node.step_without_sync(Input::Propose { sizes: vec![8] }, &payloads(&[7]));
-        for _ in 0..3 * ELECTION {
+        for _ in 0..timeouts(3) {
             for from in [2, 3] {
                 let accepted = Message::Accepted { matched: Index(2), read_seq: 0 };
                 node.step_without_sync(received(from, 2, accepted), &[]);
