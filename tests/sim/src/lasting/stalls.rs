@@ -119,9 +119,28 @@ fn no_seed_lets_a_stuck_minority_stop_writes() {
             }
         }
         assert!(world.writes_within(limit), "only {counted:?} are left with {scene}");
+        // A leader with a stalled disk may acknowledge a write that it has yet to apply.
+        world.load = None;
+        world.wait(limit);
         world.assert_has_writes(world.leader().expect("it has written"));
         100 * pause / limit
     });
+}
+
+/// The successor needs longer to store its own vote than the transfer lasts.
+#[test]
+fn a_stuck_leader_asks_only_one_voter_to_campaign_on_slow_disks() {
+    for seed in 1..=20 {
+        let mut world = World::new(seed, 3);
+        world.set_all(2 * SECOND, MS);
+        world.load = Some((100 * MS, LARGE));
+        Fault::CheckpointHangs.begin(&mut world, 1);
+        let old_term = world.core(1).raft().term();
+        let has_new_term = |world: &World, id| world.core(id).raft().term() > old_term;
+        assert!(world.wait_until(60 * SECOND, |it| has_new_term(it, 2) && has_new_term(it, 3)));
+        let vote = |id| world.core(id).raft().hard_state().vote;
+        assert_eq!(vote(2), vote(3), "seed {seed}");
+    }
 }
 
 /// The times of the benchmark, on hardware that is otherwise healthy.

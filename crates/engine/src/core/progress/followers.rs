@@ -30,6 +30,8 @@ pub(super) struct Followers {
     all: BTreeMap<NodeId, Follower>,
     /// The end of the last second with writes.
     active_at_us: Option<u64>,
+    /// The voter that this leader last chose to succeed it.
+    successor: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -162,6 +164,20 @@ impl<W> Core<W> {
         self.progress.followers.all.values().any(|it| it.wins.are_enough())
     }
 
+    /// The chosen successor, if it has the whole log and may therefore be campaigning. A candidate is
+    /// silent until its own vote is durable, which can take longer than the transfer's timeout.
+    fn likely_candidate(&self) -> Option<NodeId> {
+        let id = self.progress.followers.successor?;
+        let (report, at_us) = self.progress.followers.all.get(&id)?.report?;
+        let (_, progress) = self.raft.progress().find(|(other, _)| *other == id)?;
+        let silence_max_us =
+            report.sync_us.saturating_mul(2).saturating_add(REPORT_TIMEOUTS * self.timeout_us());
+        let may_campaign = report.is_fit
+            && self.raft.membership().voters.contains(&id)
+            && progress.matched == self.raft.last().index;
+        (may_campaign && self.progress.now_us - at_us < silence_max_us).then_some(id)
+    }
+
     fn facts(&self) -> Facts<'_> {
         let (request, now_us) = (self.sync_request(), self.progress.now_us);
         let follower = |(id, progress): (NodeId, &raft::progress::Progress)| {
@@ -185,6 +201,7 @@ impl<W> Core<W> {
             membership: self.raft.membership(),
             applied: self.applied,
             is_stuck: self.is_stuck(),
+            candidate: self.likely_candidate(),
             may_hand_over: self.progress.budget.allows_handover(self.now.mono_us)
                 && !self.is_leader_chosen()
                 && !has_unsent,
@@ -220,6 +237,7 @@ impl<W> Core<W> {
                 (Input::Transfer { to }, true, "another voter would commit much sooner")
             }
         };
+        self.progress.followers.successor = Some(to);
         let slow = self.slow_leader();
         telemetry::log!(
             WARN,

@@ -24,6 +24,8 @@ pub(super) struct Facts<'a> {
     pub(super) applied: Index,
     /// Its checkpoint has kept it from applying entries for seconds, without making progress.
     pub(super) is_stuck: bool,
+    /// The target of an earlier transfer that may still be campaigning. A second one would split the votes.
+    pub(super) candidate: Option<NodeId>,
     /// The budget allows a handover, no operator has chosen this leader, and it has sent all entries.
     pub(super) may_hand_over: bool,
     /// The followers that have reported recently.
@@ -91,7 +93,7 @@ impl Facts<'_> {
             return Some((Reason::Stalled(Resource::Link), self.best(|_| true)?));
         }
         if self.is_stuck {
-            let to = self.best(|it| it.applied > self.applied)?;
+            let to = self.candidate.or_else(|| self.best(|it| it.applied > self.applied))?;
             return Some((Reason::Stalled(Resource::Database), to));
         }
         if !self.may_hand_over {
@@ -121,7 +123,15 @@ mod tests {
         let reporting = (2..).zip(followers.split(' ')).filter(|(_, word)| *word != "-");
         let followers = reporting.map(follower).collect();
         let (id, applied) = (NodeId(1), Index(0));
-        let facts = Facts { id, membership, applied, is_stuck, may_hand_over: true, followers };
+        let facts = Facts {
+            id,
+            membership,
+            applied,
+            is_stuck,
+            candidate: None,
+            may_hand_over: true,
+            followers,
+        };
         facts.verdict().map(|(reason, to)| (reason, to.0))
     }
 
