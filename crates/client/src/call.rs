@@ -13,7 +13,7 @@ use super::body::Body;
 use super::error::Error;
 use super::origin::{ClusterId, Origin, Use};
 use super::path::escape;
-use super::retries::random_key;
+use super::random::random_key;
 use super::task::locked;
 
 /// Whether a request is safe to retry when its outcome is unknown.

@@ -65,6 +65,7 @@ mod platform;
 mod pool;
 mod queue;
 mod quotas;
+mod random;
 mod ranges;
 mod registration;
 mod rejection;

@@ -20,7 +20,7 @@ use super::error::{Error, OTHER_CLUSTER};
 use super::grace::Grace;
 use super::history::Change;
 use super::origin::{ClusterId, Use};
-use super::retries::jittered;
+use super::random::jittered;
 use super::task::Task;
 use super::transport::Client;
 use super::types::{Entry, bytes_of, value_of};
