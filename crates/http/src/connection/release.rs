@@ -23,6 +23,9 @@ use service::{Release, Releasing};
 const GROUP: usize = 16;
 /// The longest pause between groups. It gives each client 6 ms for its handshakes and first requests.
 const PAUSE_MAX: Duration = Duration::from_millis(96);
+/// Counting the clients after each group would take quadratic time, so a count is used for this
+/// fraction of the remaining groups.
+const RECOUNT_DIVISOR: usize = 8;
 /// The most addresses that [`Balancers`] stores.
 const BALANCERS_MAX: usize = 256;
 
@@ -97,29 +100,42 @@ pub struct WaitingClients(Vec<Arc<Release>>);
 impl WaitingClients {
     /// Brings all clients to `step`, by the deadline. Those that have left take no time.
     pub async fn release(&self, step: Releasing, deadline: Instant) {
-        let mut due = Instant::now();
+        let mut schedule = Schedule::new(Instant::now(), deadline);
         let mut rest = release_group(&self.0, step);
         while !rest.is_empty() {
-            // Clients that have left on their own give the others more time. Counting them after each
-            // group would take quadratic time, so the pace holds for an eighth of the remaining groups.
-            let waiting = rest.iter().filter(|it| it.has_waiters()).count();
-            let time = deadline.saturating_duration_since(due);
-            let pause = pause_between_groups(GROUP + waiting, time);
-            for _ in 0..=waiting / (8 * GROUP) {
-                due += pause;
-                sleep_until(due).await;
-                rest = release_group(rest, step);
-                if rest.is_empty() {
-                    return;
-                }
-            }
+            let count_waiting = || rest.iter().filter(|it| it.has_waiters()).count();
+            sleep_until(schedule.next_group(count_waiting)).await;
+            rest = release_group(rest, step);
         }
     }
 }
 
-fn pause_between_groups(clients: usize, time: Duration) -> Duration {
-    let groups = u32::try_from(clients.div_ceil(GROUP)).unwrap_or(u32::MAX);
-    PAUSE_MAX.min(time / groups.max(1))
+/// Spreads the groups over the time until a deadline.
+struct Schedule {
+    due: Instant,
+    deadline: Instant,
+    pause: Duration,
+    groups_until_recount: usize,
+}
+
+impl Schedule {
+    fn new(start: Instant, deadline: Instant) -> Self {
+        Self { due: start, deadline, pause: Duration::ZERO, groups_until_recount: 0 }
+    }
+
+    /// When the next group is due. Clients that have left on their own give the others more time.
+    fn next_group(&mut self, count_waiting: impl FnOnce() -> usize) -> Instant {
+        if self.groups_until_recount == 0 {
+            let groups = count_waiting().div_ceil(GROUP);
+            // One more pause lets the last group move before the deadline.
+            let pauses = u32::try_from(groups + 1).unwrap_or(u32::MAX);
+            self.pause = PAUSE_MAX.min(self.deadline.saturating_duration_since(self.due) / pauses);
+            self.groups_until_recount = 1 + groups / RECOUNT_DIVISOR;
+        }
+        self.groups_until_recount -= 1;
+        self.due += self.pause;
+        self.due
+    }
 }
 
 /// Releases the first [`GROUP`] clients that still wait, and those between them. Returns the rest.
@@ -182,11 +198,44 @@ mod tests {
         assert_eq!(balancers.0.lock().unwrap().len(), BALANCERS_MAX);
     }
 
+    /// The pauses before the groups, and how often the clients were counted. `waiting` gets the number
+    /// of groups so far.
+    fn pauses(time: Duration, waiting: impl Fn(usize) -> usize) -> (Vec<Duration>, usize) {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(start, start + time);
+        let (mut pauses, mut counts, mut previous) = (Vec::new(), 0, start);
+        while waiting(pauses.len()) > 0 {
+            let due = schedule.next_group(|| {
+                counts += 1;
+                waiting(pauses.len())
+            });
+            pauses.push(due - previous);
+            previous = due;
+        }
+        (pauses, counts)
+    }
+
+    const TIME: Duration = Duration::from_secs(5);
+
     #[test]
     fn a_large_fleet_is_released_faster_to_meet_the_deadline() {
-        let time = Duration::from_secs(5);
-        assert_eq!(pause_between_groups(750, time), PAUSE_MAX);
-        assert_eq!(pause_between_groups(10_000, time), Duration::from_millis(8));
-        assert_eq!(pause_between_groups(0, Duration::ZERO), Duration::ZERO);
+        let fleet = |size: usize| move |groups: usize| size.saturating_sub(groups * GROUP);
+        assert_eq!(pauses(TIME, fleet(750)).0, [PAUSE_MAX; 47]);
+        assert_eq!(pauses(Duration::ZERO, fleet(GROUP)).0, [Duration::ZERO]);
+        let (large, counts) = pauses(TIME, fleet(10_000));
+        assert!((TIME * 99 / 100..TIME).contains(&large.iter().sum::<Duration>()));
+        assert!(large.iter().all(|pause| pause.as_millis() == 7), "{large:?}");
+        assert!(counts < large.len() / 10, "{counts}");
+    }
+
+    #[test]
+    fn clients_that_leave_on_their_own_give_the_others_more_time() {
+        let waiting = |groups: usize| {
+            let fleet: usize = if groups < 100 { 10_000 } else { 3000 };
+            fleet.saturating_sub(groups * GROUP)
+        };
+        let (pauses, _) = pauses(TIME, waiting);
+        assert!(pauses[pauses.len() - 1] > 10 * pauses[0], "{pauses:?}");
+        assert!(pauses.iter().sum::<Duration>() < TIME);
     }
 }
