@@ -139,7 +139,7 @@ impl PeerRequest for PaddedStatusRequest {
 
 const PADDING: usize = 7000;
 
-/// The header that makes the response to a [`PaddedStatusRequest`] as large. A node whose own large packets
+/// The header that makes the response to a padded status request as large. A node whose own large packets
 /// are lost could not report that itself.
 #[must_use]
 pub fn echo_padding(query: Option<&str>) -> Option<[(&'static str, String); 1]> {

@@ -33,7 +33,7 @@ pub(super) fn highest_member(membership: &[u8]) -> u64 {
     members.into_iter().flatten().map(|id| id.0).max().unwrap_or(0)
 }
 
-/// Sets [`Mark::OwnSince`] to the store's revision. That may lower it, because a restore chooses its first
+/// Sets `Mark::OwnSince` to the store's revision. That may lower it, because a restore chooses its first
 /// revision again when its nodes bootstrap.
 ///
 /// # Errors
