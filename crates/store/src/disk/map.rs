@@ -845,7 +845,7 @@ impl PageMap {
         // may fill a heap page's place in the file with zeros.
         let was = slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
             if is_mark(was) {
-                (was == FILE || was == VERIFIED).then_some(LIMBO_FILE)
+                is_readable_in_file(was).then_some(LIMBO_FILE)
             } else {
                 Some(LIMBO_HEAP)
             }
@@ -856,7 +856,7 @@ impl PageMap {
         }
         for tail in page + 1..page + pages {
             let was = self.slot_for_writing(tail).swap(LIMBO_FILE, Ordering::AcqRel);
-            assert!(was == FILE || was == VERIFIED, "page {tail} is not readable");
+            assert!(is_readable_in_file(was), "page {tail} is not readable");
         }
         FREE
     }
@@ -914,7 +914,7 @@ impl PageMap {
         slots.all(|slot| {
             // A page in limbo keeps its mark until it is free.
             let slot = slot.load(Ordering::Acquire);
-            slot != FILE && slot != VERIFIED && slot != LIMBO_FILE
+            !is_readable_in_file(slot) && slot != LIMBO_FILE
         })
     }
 
@@ -934,6 +934,11 @@ impl PageMap {
 #[inline]
 fn is_mark(heap: *mut HeapPage) -> bool {
     heap.addr() < align_of::<HeapPage>()
+}
+
+#[inline]
+fn is_readable_in_file(slot: *mut HeapPage) -> bool {
+    slot == FILE || slot == VERIFIED
 }
 
 /// Converts a pointer that was in the table back to its box. `None`: it is a mark. The caller has
@@ -1002,12 +1007,12 @@ impl Pin {
             let heap: &HeapPage = unsafe { &*heap };
             return Some((heap.get(..len)?, true));
         }
-        if heap != FILE && heap != VERIFIED {
+        if !is_readable_in_file(heap) {
             return None;
         }
         for tail in 1..len.div_ceil(PAGE) as u64 {
             let tail = map.slot(page + tail)?.load(Ordering::Acquire);
-            if tail != FILE && tail != VERIFIED {
+            if !is_readable_in_file(tail) {
                 return None;
             }
         }
@@ -1039,7 +1044,7 @@ impl Pin {
     #[must_use]
     pub fn is_in_file(&self, page: u64) -> bool {
         let slot = self.map.slot(page).map(|slot| slot.load(Ordering::Acquire));
-        slot.is_some_and(|slot| slot == FILE || slot == VERIFIED)
+        slot.is_some_and(is_readable_in_file)
     }
 
     /// Records that the checksum of a page in the file matches.
