@@ -162,7 +162,8 @@ fn a_leader_that_stops_at_its_election_does_not_choose_its_dead_predecessor() {
         let elected = world.leader().expect("a leader");
         world.event(elected, Event::StepDown);
         world.wait(100 * MS);
-        assert_eq!(world.leader(), Some(1 + 2 + 3 - dead - elected), "seed {seed}");
+        let third = (1..=3).find(|id| ![dead, elected].contains(id));
+        assert_eq!(world.leader(), third, "seed {seed}");
     }
 }
 

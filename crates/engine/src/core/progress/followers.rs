@@ -166,7 +166,7 @@ impl<W> Core<W> {
 
     /// The chosen successor, if it has the whole log and may therefore be campaigning. A candidate is
     /// silent until its own vote is durable, which can take longer than the transfer's timeout.
-    fn likely_candidate(&self) -> Option<NodeId> {
+    fn campaigning_successor(&self) -> Option<NodeId> {
         let id = self.progress.followers.successor?;
         let (report, at_us) = self.progress.followers.all.get(&id)?.report?;
         let (_, progress) = self.raft.progress().find(|(other, _)| *other == id)?;
@@ -201,7 +201,7 @@ impl<W> Core<W> {
             membership: self.raft.membership(),
             applied: self.applied,
             is_stuck: self.is_stuck(),
-            candidate: self.likely_candidate(),
+            campaigning_successor: self.campaigning_successor(),
             may_hand_over: self.progress.budget.allows_handover(self.now.mono_us)
                 && !self.is_leader_chosen()
                 && !has_unsent,

@@ -25,7 +25,7 @@ pub(super) struct Facts<'a> {
     /// Its checkpoint has kept it from applying entries for seconds, without making progress.
     pub(super) is_stuck: bool,
     /// The target of an earlier transfer that may still be campaigning. A second one would split the votes.
-    pub(super) candidate: Option<NodeId>,
+    pub(super) campaigning_successor: Option<NodeId>,
     /// The budget allows a handover, no operator has chosen this leader, and it has sent all entries.
     pub(super) may_hand_over: bool,
     /// The followers that have reported recently.
@@ -93,7 +93,8 @@ impl Facts<'_> {
             return Some((Reason::Stalled(Resource::Link), self.best(|_| true)?));
         }
         if self.is_stuck {
-            let to = self.candidate.or_else(|| self.best(|it| it.applied > self.applied))?;
+            let ahead = || self.best(|it| it.applied > self.applied);
+            let to = self.campaigning_successor.or_else(ahead)?;
             return Some((Reason::Stalled(Resource::Database), to));
         }
         if !self.may_hand_over {
@@ -120,7 +121,9 @@ mod tests {
             is_starved: word.contains("starved"),
             better_delay_us: word.contains("fast").then_some(id),
         };
-        let reporting = (2..).zip(followers.split(' ')).filter(|(_, word)| *word != "-");
+        let words = (2..).zip(followers.split(' '));
+        let asked = words.clone().find(|(_, word)| word.contains("asked"));
+        let reporting = words.filter(|(_, word)| *word != "-");
         let followers = reporting.map(follower).collect();
         let (id, applied) = (NodeId(1), Index(0));
         let facts = Facts {
@@ -128,7 +131,7 @@ mod tests {
             membership,
             applied,
             is_stuck,
-            candidate: None,
+            campaigning_successor: asked.map(|(id, _)| NodeId(id)),
             may_hand_over: true,
             followers,
         };
@@ -163,6 +166,8 @@ mod tests {
             (true, "well well", None),
             (true, "ahead,unfit fast", None),
             (true, "ahead well", Some((database, 2))),
+            (true, "ahead,longer asked", Some((database, 3))),
+            (false, "well asked", None),
             (false, "fast fast", Some((Reason::Slow, 2))),
             (false, "fast,unfit well", None),
         ] {
