@@ -23,8 +23,8 @@ use service::{Release, Releasing};
 const GROUP: usize = 16;
 /// The longest pause between groups. It gives each client 6 ms for its handshakes and first requests.
 const PAUSE_MAX: Duration = Duration::from_millis(96);
-/// Counting the clients after each group would take quadratic time, so a count is used for this
-/// fraction of the remaining groups.
+/// Counting the clients after each group would take quadratic time, so a count lasts for the
+/// number of remaining groups divided by this.
 const RECOUNT_DIVISOR: usize = 8;
 /// The most addresses that [`Balancers`] stores.
 const BALANCERS_MAX: usize = 256;
@@ -224,6 +224,7 @@ mod tests {
         assert_eq!(pauses(Duration::ZERO, fleet(GROUP)).0, [Duration::ZERO]);
         let (large, counts) = pauses(TIME, fleet(10_000));
         assert!((TIME * 99 / 100..TIME).contains(&large.iter().sum::<Duration>()));
+        assert_eq!(large[0], TIME / 626, "625 groups, and one pause after the last");
         assert!(large.iter().all(|pause| pause.as_millis() == 7), "{large:?}");
         assert!(counts < large.len() / 10, "{counts}");
     }
