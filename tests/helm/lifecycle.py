@@ -190,10 +190,18 @@ def wait_for_backup(release: Release) -> int:
     return max(int(one["to_revision"]) for one in release.get("/v1/backups")["ranges"])
 
 
+def lose_volumes_together(release: Release, *nodes: int) -> None:
+    """The new pods wait until all old ones are gone. A leader that is still stopping would admit them one by one."""
+    pods = {(release.namespace, f"{NAME}-{node}") for node in nodes}
+    release.kubelet.unschedulable |= pods
+    release.delete_pods(*nodes, volumes=True)
+    release.kubelet.unschedulable -= pods
+
+
 def delete_all_volumes(release: Release, writer: Writer) -> None:
     backed_up = len(writer.acknowledged)
     wait_for_backup(release)
-    release.delete_pods(1, 2, 3, volumes=True)
+    lose_volumes_together(release, 1, 2, 3)
     writer.excused |= set(writer.acknowledged[backed_up:])
 
 
@@ -207,7 +215,7 @@ def readiness(release: Release) -> str:
 def recover_from_a_survivor(release: Release, writer: Writer) -> None:
     replicated = len(writer.acknowledged)
     release.wait(lambda: release.request("GET", "/v1/keys?limit=1", host=release.node_host(1)), "node 1 is current")
-    release.delete_pods(2, 3, volumes=True)
+    lose_volumes_together(release, 2, 3)
     writer.excused |= set(writer.acknowledged[replicated:])
     release.wait(lambda: "cluster.recover = " in readiness(release), "the survivor prints the value")
     value = readiness(release).partition("cluster.recover = ")[2].partition('"')[0]
