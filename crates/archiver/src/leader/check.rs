@@ -10,7 +10,8 @@ use crate::layout::{Claim, Manifest, Note, Segment, index_in};
 use crate::record::{Halt, Record, RecordedFull};
 use crate::schedule::{self, Coverage};
 use crate::status::{Checked, Evidence, Job, Permit};
-use crate::{retention, target, writers};
+use crate::writers::{self, Extent};
+use crate::{retention, target};
 use api::answers::NodeBackups;
 
 /// The result of the requests that list the archive.
@@ -187,16 +188,12 @@ impl<H: Host> Round<'_, H> {
     }
 
     async fn judge(&self, found: &Inventory) -> Option<Halt> {
-        let mut foreign = Vec::new();
-        for extent in writers::extents_to_compare(found) {
-            let is_ahead = extent.last > self.seen.applied;
-            if is_ahead || self.host.chain(extent.last).await.is_some_and(|own| own != extent.chain)
-            {
-                foreign.push(extent);
-            }
-        }
+        let is_foreign = async |Extent { last, chain, .. }| {
+            last > self.seen.applied || self.host.chain(last).await.is_some_and(|own| own != chain)
+        };
+        let foreign = writers::first_foreign(found, is_foreign).await;
         let has_written = self.process.used_url.as_ref() == Some(&self.session().target.url);
-        writers::judge(found, &self.record(), &foreign, has_written)
+        writers::judge(found, &self.record(), foreign, has_written)
     }
 
     /// Without a record, the newest full backup is the one in the archive.
