@@ -1,10 +1,18 @@
-//! A voter whose log is the longest, while its database is lost and the third node is down.
+//! A voter whose database is lost leads only to pass on the entries in its log.
 
 use std::sync::Arc;
 
 use store::Disk;
 
 use super::scripted::{Files, Lab, db_path};
+
+fn start_without_database(lab: &mut Lab, id: u64) {
+    let disk: Arc<dyn Disk> = Arc::new(lab.down[&id].clone());
+    disk.remove(&db_path()).expect("it was there");
+    disk.sync_dir(std::path::Path::new("/")).expect("a folder");
+    lab.start(id);
+    assert!(lab.nodes[&id].core.is_rebuilding());
+}
 
 #[test]
 fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
@@ -18,11 +26,7 @@ fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
     lab.crash(3);
     lab.crash(1);
     lab.no_entries.clear();
-    let disk: Arc<dyn Disk> = Arc::new(lab.down[&1].clone());
-    disk.remove(&db_path()).expect("it was there");
-    disk.sync_dir(std::path::Path::new("/")).expect("a folder");
-    lab.start(1);
-    assert!(lab.nodes[&1].core.is_rebuilding());
+    start_without_database(&mut lab, 1);
     lab.go_on(&[1, 2], 600);
     assert!(lab.leads(2), "it has a database, and now the whole log");
     assert_eq!(lab.get(2, "last").as_deref(), Some("kept"));
@@ -31,4 +35,34 @@ fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
     let put = lab.put(2, "next", "1");
     lab.go_on(&[1, 2], 3);
     assert!(lab.is_written(put));
+}
+
+/// Node 3 has neither a database nor an entry from which it could continue the replicated clock.
+#[test]
+fn a_voter_with_only_a_lost_snapshot_does_not_restart_the_clock() {
+    let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+    lab.ahead_ms.insert(3, 3_600_000);
+    lab.put_for(1, "key", "value", 60_000);
+    lab.write_much(1, &[1, 2]);
+    lab.net.clear();
+    lab.go_on(&[1, 2, 3], 40);
+    assert!(lab.nodes[&3].core.log().first() > lab.raft(3).last().index, "it got a snapshot");
+    lab.crash(1);
+    lab.crash(3);
+    start_without_database(&mut lab, 3);
+
+    lab.holds_snapshots = true;
+    lab.campaigns(3, &[2]);
+    lab.holds_snapshots = false;
+    lab.net.extend(std::mem::take(&mut lab.late));
+    for _ in 0..600 {
+        lab.now_us += 25_000;
+        lab.go_on(&[2, 3], 1);
+    }
+
+    let leader = lab.raft(2).leader().expect("one of them leads").0;
+    let put = lab.put(leader, "next", "1");
+    lab.go_on(&[2, 3], 3);
+    assert!(lab.is_written(put));
+    assert_eq!([2, 3].map(|id| lab.get(id, "key").is_some()), [true; 2], "the TTL has not ended");
 }

@@ -256,7 +256,8 @@ impl<W> Core<W> {
             unfit_to_lead: self.log.damaged().is_some()
                 || self.ending.is_some()
                 || self.is_unfit_while_displaced()
-                || self.blocks_writes(),
+                || self.blocks_writes()
+                || self.has_no_data(),
             lacks_state: self.health.rebuild_to.is_some(),
             is_stuck: self.is_stuck() || self.progress.is_stopping,
         };
@@ -265,6 +266,12 @@ impl<W> Core<W> {
         }
         self.health.reported = health;
         self.step_raft(Input::NodeHealth(health), actions)
+    }
+
+    /// Whether this node has lost its database, and its log is empty after a snapshot. As a
+    /// leader it would have nothing to pass on, and no time from which to continue the clock.
+    fn has_no_data(&self) -> bool {
+        self.health.stateless && self.raft.last().index < self.log.first()
     }
 
     /// Begins the repairs that are due, and requests missing data from the peers. Runs at every
