@@ -341,6 +341,9 @@ impl World {
             self.operate();
             self.observe();
         }
+        if self.plan == Plan::Joining {
+            self.rejoin_foreign_learner();
+        }
     }
 
     fn has_recovered(&self) -> bool {

@@ -6,7 +6,7 @@ use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
 use raft::types::{ClusterId, Membership, NodeId};
 
 use super::machine::Process;
-use super::{Plan, REQUEST_TICKS, World, is_voter};
+use super::{JOINER, Plan, REQUEST_TICKS, World, is_voter};
 use crate::scripted::url;
 
 /// The cluster's ID and its members.
@@ -44,6 +44,21 @@ impl World {
             self.lab.lives[&id],
             Some(StoredData { cluster, commit: commit.0, chain }),
         );
+    }
+
+    /// Follows the runbook for a stalled learner that runs with another data directory than the one
+    /// that joined last. A late request of an earlier process with `cluster.join` can cause that.
+    pub(super) fn rejoin_foreign_learner(&mut self) {
+        let alarms = [Alarm::LearnerStalled, Alarm::ForeignMember];
+        let is_alarmed = |id: &u64| alarms.iter().all(|alarm| self.lab.has_alarm(*id, *alarm));
+        let members = &self.ruling.1;
+        let is_foreign = self.lab.nodes.contains_key(&JOINER)
+            && members.learners.contains(&NodeId(JOINER))
+            && !members.knows(NodeId(JOINER), self.lab.lives[&JOINER]);
+        if is_foreign && self.lab.nodes.keys().any(is_alarmed) {
+            self.count("joined again");
+            self.unmount(JOINER);
+        }
     }
 
     pub(super) fn listed_node(&mut self, id: u64) -> u64 {
