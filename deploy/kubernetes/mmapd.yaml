@@ -114,7 +114,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: mmapd}
       containers:
         - name: mmapd
-          image: mmapd:0.8.0
+          image: mmapd:0.9.0
           imagePullPolicy: IfNotPresent
           env:
             - name: MMAPD_NODE__ID

@@ -92,6 +92,7 @@ RELEASED: dict[str, tuple[list[dict[str, Any]], str]] = {
     ], "auth.kubernetes_credentials auth.kubernetes_url auth.optional backup.restore_from cluster.recover"),
     "0.6.0": ([{"access": ACCESS, "jobs": {"resources": {"limits": {"cpu": "100m"}}}}], ""),
     "0.7.0": ([], ""),
+    "0.8.0": ([], ""),
 }
 Objects = dict[tuple[str, str], Any]
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
         "command": null, "runbook": "docs/runbook.md#too-few-voters"
     }],
     "members": [{
-        "id": 1, "url": "http://127.0.0.1:3001", "voter": true, "responds": true, "version": "0.8.0",
+        "id": 1, "url": "http://127.0.0.1:3001", "voter": true, "responds": true, "version": "0.9.0",
         "disks": [{
             "holds": ["database", "log"], "free_bytes": 900_000_000, "total_bytes": 2_000_000_000,
             "full_in_seconds": null

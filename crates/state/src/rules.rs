@@ -30,11 +30,11 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this binary knows.
-pub const RULES: Rules = Rules(11);
+pub const RULES: Rules = Rules(12);
 
 /// The newest rules of the last release that lacks [`RULES`]. A node that holds an upgrade announces at
 /// most these.
-pub const PREVIOUS_RULES: Rules = Rules(10);
+pub const PREVIOUS_RULES: Rules = Rules(11);
 
 /// The [`fingerprint`] covers the state outside the trees.
 pub const FULL_FINGERPRINT: Rules = Rules(2);

@@ -13,7 +13,7 @@ fn first_rules() -> u8 {
     "id": 1, "cluster_id": "8c1f0e2f7d6a4b0d9f3c2e1d0a9b8c7d", "role": "leader", "term": 2,
     "leader": 1, "commit_index": 42, "applied_index": 42, "revision": 42, "last_log_index": 42,
     "first_log_index": 1, "log_size_bytes": 12288, "db_size_bytes": 16777216,
-    "db_live_bytes": 8192, "keys": 3, "alarms": [], "replaced": [], "version": "0.8.0", "rules": 11,
+    "db_live_bytes": 8192, "keys": 3, "alarms": [], "replaced": [], "version": "0.9.0", "rules": 12,
     "knows_rules": 11, "upgrade_held": false, "uptime_seconds": 61
 })))]
 pub struct StatusBody {
@@ -143,9 +143,9 @@ pub enum Role {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "cluster_id": "8c1f0e2f7d6a4b0d9f3c2e1d0a9b8c7d", "node": 1, "term": 2, "leader": 1,
-    "changing": false, "rules": 11, "told_by": 1, "members": [{
+    "changing": false, "rules": 12, "told_by": 1, "members": [{
         "id": 1, "url": "http://127.0.0.1:3001", "role": "leader", "voter": true, "incarnation": "7b1f2c3d4e5f6071",
-        "match_index": 42, "next_index": null, "lag": 0, "last_contact_ms": 0, "answers": true, "version": "0.8.0",
+        "match_index": 42, "next_index": null, "lag": 0, "last_contact_ms": 0, "answers": true, "version": "0.9.0",
         "knows_rules": 11
     }]
 })))]

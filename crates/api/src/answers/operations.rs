@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The node's version and entry points.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
-    "version": "0.8.0", "dashboard": "/ui", "docs": "/docs", "openapi": "/v1/openapi.json",
+    "version": "0.9.0", "dashboard": "/ui", "docs": "/docs", "openapi": "/v1/openapi.json",
     "metrics": "/metrics", "keys": "/v1/keys"
 })))]
 pub struct Links {
