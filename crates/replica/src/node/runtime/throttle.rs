@@ -3,8 +3,8 @@
 //! A reserve file (`store::Reserve`) sets space aside. The first writer that finds the disk full
 //! releases it. Writes that need more space are then rejected until the reserve can be recreated.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -140,6 +140,9 @@ impl DiskThrottle {
     }
 
     /// Records whether the core had space for its writes. Releases the reserve when it begins to wait.
+    ///
+    /// An allocation of the reserve can take seconds, which the core must not wait for. The allocating
+    /// thread then releases the reserve: see [`Self::allocate_reserve`].
     pub(crate) fn core_writes(&self, has_space: bool) {
         let begins_to_wait = !has_space && !self.core_waits.load(Ordering::Relaxed);
         note(
@@ -148,8 +151,13 @@ impl DiskThrottle {
             "disk space is available again: resuming writes",
             "the disk is full: writes wait for space",
         );
-        if begins_to_wait {
-            self.use_reserve();
+        if begins_to_wait && let Some(reserve) = &self.reserve {
+            fence(Ordering::SeqCst);
+            match reserve.try_lock() {
+                Ok(reserve) => self.release_reserve(&reserve),
+                Err(TryLockError::Poisoned(error)) => self.release_reserve(&error.into_inner()),
+                Err(TryLockError::WouldBlock) => false,
+            };
         }
     }
 
@@ -186,26 +194,56 @@ impl DiskThrottle {
         Some(self.reserve.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Runs `allocate` under the lock. If the core waits for space afterwards, it may have found the lock
+    /// taken. On a copy-on-write file system, its own attempt to remove the file may also have failed.
+    fn allocate_reserve(&self, allocate: impl FnOnce(&Reserve) -> bool) -> bool {
+        let is_allocated = self.lock_reserve().is_some_and(|reserve| allocate(&reserve));
+        // Either this thread sees the core's flag, or the core finds the lock free.
+        fence(Ordering::SeqCst);
+        if self.core_waits.load(Ordering::Relaxed) {
+            self.use_reserve();
+            return false;
+        }
+        is_allocated
+    }
+
     fn extend_reserve(&self, len: u64) -> bool {
         // Extending a released reserve would recreate it.
-        self.lock_reserve()
-            .is_some_and(|reserve| self.has_reserve.load(Ordering::Relaxed) && reserve.extend(len))
+        self.allocate_reserve(|it| self.has_reserve.load(Ordering::Relaxed) && it.extend(len))
     }
 
     fn hold_reserve(&self) {
-        if self.core_waits.load(Ordering::Relaxed) {
-            // On a copy-on-write file system, the first attempt to remove it may have failed too.
-            self.use_reserve();
+        self.allocate_reserve(|reserve| {
+            // A blocked checkpoint or log write takes priority.
+            let is_held = !self.is_exhausted()
+                && reserve.hold().unwrap_or_else(|error| {
+                    telemetry::log!(WARN, %error, "cannot reserve emergency disk space");
+                    true
+                });
+            self.has_reserve.store(is_held, Ordering::Relaxed);
+            note(
+                &self.no_reserve,
+                is_held,
+                "disk space is available again",
+                "the disk is nearly full",
+            );
+            is_held
+        });
+    }
+
+    /// The caller holds the lock of `reserve`. Returns `false` if there was no file to remove.
+    fn release_reserve(&self, reserve: &Reserve) -> bool {
+        self.has_reserve.store(false, Ordering::Relaxed);
+        // Try even if this process has not allocated the reserve: an earlier one may have left it.
+        let given_up = reserve.give_up().unwrap_or_else(|error| {
+            telemetry::log!(ERROR, %error, "the reserved space cannot be used");
+            false
+        });
+        if given_up {
+            self.no_reserve.store(true, Ordering::Relaxed);
+            telemetry::log!(ERROR, "the disk is full: using the reserved space");
         }
-        let Some(reserve) = self.lock_reserve() else { return };
-        // A blocked checkpoint or log write takes priority.
-        let is_held = !self.is_exhausted()
-            && reserve.hold().unwrap_or_else(|error| {
-                telemetry::log!(WARN, %error, "cannot reserve emergency disk space");
-                true
-            });
-        self.has_reserve.store(is_held, Ordering::Relaxed);
-        note(&self.no_reserve, is_held, "disk space is available again", "the disk is nearly full");
+        given_up
     }
 
     /// Records whether there was space for the next segment of the log. Without it, the log
@@ -267,18 +305,7 @@ impl Throttle for DiskThrottle {
     }
 
     fn use_reserve(&self) -> bool {
-        let Some(reserve) = self.lock_reserve() else { return false };
-        self.has_reserve.store(false, Ordering::Relaxed);
-        // Try even if this process has not allocated the reserve: an earlier one may have left it.
-        let given_up = reserve.give_up().unwrap_or_else(|error| {
-            telemetry::log!(ERROR, %error, "the reserved space cannot be used");
-            false
-        });
-        if given_up {
-            self.no_reserve.store(true, Ordering::Relaxed);
-            telemetry::log!(ERROR, "the disk is full: using the reserved space");
-        }
-        given_up
+        self.lock_reserve().is_some_and(|reserve| self.release_reserve(&reserve))
     }
 
     fn wait_for_space(&self) -> bool {
@@ -374,8 +401,9 @@ mod tests {
     use std::sync::Barrier;
 
     use super::*;
-    use store::disk::LinuxDisk;
+    use store::StoreError;
     use store::disk::throttle::Background;
+    use store::disk::{Disk, FileKind, LinuxDisk, Region};
 
     #[test]
     fn pieces_follow_the_batches_of_the_log_in_whole_pages() {
@@ -453,6 +481,91 @@ mod tests {
             });
             assert_eq!(throttle.has_reserve.load(Ordering::Relaxed), path.exists());
             assert_eq!(throttle.no_space(), !path.exists());
+        }
+    }
+
+    /// A disk on which an allocation reports its start, and then waits for the test.
+    #[derive(Debug)]
+    struct SlowDisk {
+        disk: LinuxDisk,
+        gate: Barrier,
+    }
+
+    type Stored<T> = Result<T, StoreError>;
+
+    impl Disk for SlowDisk {
+        fn occupy(&self, path: &Path, len: u64) -> Stored<()> {
+            self.gate.wait();
+            self.gate.wait();
+            self.disk.occupy(path, len)
+        }
+
+        fn total_bytes(&self, _: &Path) -> Option<u64> {
+            Some(1 << 20)
+        }
+
+        fn free_bytes(&self, _: &Path) -> Option<u64> {
+            Some(1 << 20)
+        }
+
+        fn create(&self, path: &Path, kind: FileKind, len: u64) -> Stored<Box<dyn Region>> {
+            self.disk.create(path, kind, len)
+        }
+
+        fn open(&self, path: &Path, kind: FileKind, len: u64) -> Stored<Option<Box<dyn Region>>> {
+            self.disk.open(path, kind, len)
+        }
+
+        fn list(&self, dir: &Path) -> Stored<Vec<String>> {
+            self.disk.list(dir)
+        }
+
+        fn make_dir(&self, dir: &Path) -> Stored<()> {
+            self.disk.make_dir(dir)
+        }
+
+        fn rename(&self, from: &Path, to: &Path) -> Stored<()> {
+            self.disk.rename(from, to)
+        }
+
+        fn remove(&self, path: &Path) -> Stored<()> {
+            self.disk.remove(path)
+        }
+
+        fn sync_dir(&self, dir: &Path) -> Stored<()> {
+            self.disk.sync_dir(dir)
+        }
+
+        fn lock(&self, path: &Path) -> Stored<Box<dyn Send + Sync>> {
+            self.disk.lock(path)
+        }
+    }
+
+    #[test]
+    fn the_core_does_not_wait_for_an_allocation_of_the_reserve_and_still_gets_its_space() {
+        let allocations: [fn(&DiskThrottle); 2] = [DiskThrottle::hold_reserve, |throttle| {
+            throttle.has_reserve.store(true, Ordering::Relaxed);
+            throttle.extend_reserve(4096);
+        }];
+        for allocate in allocations {
+            let dir = tempfile::tempdir().expect("a directory");
+            let path = dir.path().join("reserve");
+            let disk = Arc::new(SlowDisk { disk: LinuxDisk::new(None), gate: Barrier::new(2) });
+            let throttle = DiskThrottle::new(Some(Reserve::new(disk.clone(), path.clone())));
+            let (step_ended, step) = std::sync::mpsc::channel();
+            std::thread::scope(|scope| {
+                scope.spawn(|| allocate(&throttle));
+                disk.gate.wait();
+                scope.spawn(|| {
+                    throttle.core_writes(false);
+                    step_ended.send(())
+                });
+                let step = step.recv_timeout(Duration::from_mins(1));
+                disk.gate.wait();
+                step.expect("the core does not wait for the allocation");
+            });
+            assert!(!path.exists() && !throttle.has_reserve.load(Ordering::Relaxed));
+            assert!(throttle.no_reserve.load(Ordering::Relaxed));
         }
     }
 
