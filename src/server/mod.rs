@@ -13,6 +13,7 @@ pub(crate) mod pid_one;
 mod platform;
 pub(crate) mod preflight;
 mod private;
+mod relief;
 mod reload;
 pub(crate) mod serve;
 mod startup;

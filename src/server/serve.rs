@@ -29,6 +29,7 @@ use tokio::sync::watch;
 
 use super::http::{self, Probes};
 use super::notify::notify;
+use super::relief::{Standby, relieve, start_with_standby};
 use super::reload::Reloader;
 use super::startup::{Started, Starter};
 use super::{open_files, pid_one, preflight, private, trim};
@@ -47,7 +48,8 @@ use telemetry::metrics;
 /// there are more, some clients wait for seconds for their connection.
 const BACKLOG: u32 = 4096;
 
-/// Threads for traffic between nodes, which needs little CPU but low latency.
+/// Threads for traffic between nodes, which needs little CPU but low latency. One of them may be
+/// blocked in a step of the core.
 const NODE_WORKERS: usize = 2;
 
 /// Why a node has stopped without an error.
@@ -75,9 +77,10 @@ pub(crate) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
         0 => super::workers::within(config.available_memory()),
         workers => workers,
     };
-    let runtime = start_threads("clients", workers)?;
+    let (runtime, standby) = start_with_standby("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
-    let outcome = runtime.block_on(run(config, as_loaded, &resources, sources, nodes.handle()));
+    let outcome =
+        runtime.block_on(run(config, as_loaded, &resources, sources, nodes.handle(), standby));
     // All other tasks had time to finish.
     runtime.shutdown_timeout(Duration::from_millis(100));
     nodes.shutdown_timeout(Duration::from_millis(100));
@@ -130,6 +133,7 @@ async fn run(
     resources: &Resources,
     sources: &Sources,
     nodes: &Handle,
+    standby: Standby,
 ) -> Result<Stop, Fatal> {
     let credentials = &resources.credentials;
     let mut signals = Signals::new(as_loaded, resources)?;
@@ -160,8 +164,10 @@ async fn run(
     }
     let started = resources.archiver.start(&config, handle.clone());
     started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
+    let workers = [(Handle::current(), standby.serving), (nodes.clone(), NODE_WORKERS)];
+    tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), workers));
     let runtimes = [Handle::current(), nodes.clone()];
-    tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), runtimes));
+    handle.on_delayed_step(move || relieve(&runtimes, &standby));
     if let Some(probes) = &probes {
         probes.show_node(handle.clone(), config.clone(), resources.clone());
     }

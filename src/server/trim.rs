@@ -20,11 +20,16 @@ const LAST_TRIM: u32 = 32;
 /// How long a worker waits for the others. One that takes longer is not idle.
 const GATHERING: Duration = Duration::from_millis(10);
 
-/// Trims the heaps after each busy period. Polls every `interval`.
+/// Trims the heaps after each busy period. Polls every `interval`. Each runtime comes with the
+/// number of its workers that serve.
 ///
 /// One attempt is not enough: on a loaded machine it can miss a worker, and a checkpoint may free its
 /// pages later. So it is repeated with doubling pauses.
-pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: [Handle; 2]) {
+pub(super) async fn when_idle(
+    interval: Duration,
+    node: node::Handle,
+    runtimes: [(Handle, usize); 2],
+) {
     let mut before = Duration::ZERO;
     let mut idle_polls = LAST_TRIM;
     loop {
@@ -34,8 +39,8 @@ pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: 
         idle_polls = if is_busy { 0 } else { idle_polls.saturating_add(1) };
         if idle_polls.is_power_of_two() && idle_polls <= LAST_TRIM {
             node.run_on_each_thread(store::trim_heap);
-            for runtime in &runtimes {
-                run_on_each_worker(runtime, store::trim_heap);
+            for (runtime, workers) in &runtimes {
+                run_on_each_worker(runtime, *workers, store::trim_heap);
             }
         }
         before = used;
@@ -43,8 +48,7 @@ pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: 
 }
 
 /// tokio cannot choose the worker of a task. So each task blocks its worker until all have one.
-fn run_on_each_worker(runtime: &Handle, hook: fn()) {
-    let workers = runtime.metrics().num_workers();
+fn run_on_each_worker(runtime: &Handle, workers: usize, hook: fn()) {
     let missing = Arc::new((Mutex::new(workers), Condvar::new()));
     for _ in 0..workers {
         let missing = Arc::clone(&missing);

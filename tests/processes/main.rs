@@ -13,6 +13,7 @@ mod archive_status;
 mod automatic;
 mod backup;
 mod batched_reads;
+mod blocked_core;
 mod certificate_login;
 mod client_certificates;
 mod clocks;

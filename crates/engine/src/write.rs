@@ -76,6 +76,9 @@ pub enum Unavailable {
     /// It cannot apply the entries that its leader has applied, because its checkpoint hangs.
     #[error("this node's disk has not stored its database for seconds; use another node")]
     DatabaseStalled,
+    /// A step of its core has not returned. The node's watchdog reports this, because the core cannot.
+    #[error("this node has been blocked for seconds, probably by its disk; use another node")]
+    Blocked,
     /// It hears its leader, but gets none of the entries that it lacks.
     #[error("the link from the leader has delivered no entries for seconds; use another node")]
     NoEntries,

@@ -9,4 +9,5 @@ pub mod node;
 pub mod peers;
 mod platform;
 pub mod repoll;
+mod sync;
 pub mod tasks;

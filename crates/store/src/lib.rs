@@ -15,6 +15,7 @@ mod identity;
 pub mod inspect;
 pub mod log;
 mod platform;
+mod sync;
 
 // The crate `testing` links against the regular build of this crate, whose types differ from those
 // of the unit test build. Unit tests therefore compile its sources as a module.
@@ -43,6 +44,7 @@ pub use disk::Disk;
 pub use disk::heap::HeapPages;
 pub use disk::reserve::Reserve;
 pub use disk::resident::{ResidentBytes, major_faults};
+pub use disk::threads::KernelThread;
 pub use disk::throttle::{Throttle, Unthrottled};
 pub use error::{StoreError, is_no_space, unless_full};
 pub use foreign_files::{peek_identity, refuse_foreign_files};

@@ -9,7 +9,7 @@
 
 pub(crate) use os::{
     UNREADABLE, allocate, allocate_range, drop_cache, exclude_from_dumps, flush, is_readable,
-    open_direct,
+    open_direct, thread_id,
 };
 
 #[cfg(target_os = "linux")]
@@ -29,6 +29,10 @@ mod os {
     /// system itself.
     pub(crate) const UNREADABLE: &[i32] =
         &[libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EFAULT, libc::EBADMSG, libc::EUCLEAN];
+
+    pub(crate) fn thread_id() -> u32 {
+        rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned()
+    }
 
     /// Drops the clean, unmapped pages of a range from the page cache. A `len` of 0 means all.
     pub(crate) fn drop_cache(file: &File, offset: u64, len: u64) -> io::Result<()> {
@@ -114,6 +118,11 @@ mod os {
     use rustix::io::Errno;
 
     pub(crate) const UNREADABLE: &[i32] = &[libc::EIO, libc::EFAULT];
+
+    /// macOS has no `/proc` in which an ID could be looked up.
+    pub(crate) fn thread_id() -> u32 {
+        0
+    }
 
     /// macOS has no `posix_fadvise`, so reads may come from the cache.
     pub(crate) fn drop_cache(_: &File, _offset: u64, _len: u64) -> io::Result<()> {

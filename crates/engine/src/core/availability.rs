@@ -10,6 +10,8 @@
 //! that the others have committed is applied here only when the disk recovers, so its result is
 //! computed in advance. An entry that was neither written nor sent can never be committed, so its
 //! request can go to the next leader.
+//!
+//! *A blocked core* runs no ticks, and cannot notice anything. The node's watchdog does that.
 
 use super::Core;
 use super::defrag_job::{APPLY_MAX, apply_budget};

@@ -69,12 +69,13 @@ use options::{
     core_options, db_options, grow_step_within, listed_members, lock_observed, open_options,
 };
 use raft::types::ClusterId;
-use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
+use runtime::inbox::Inbox;
 use runtime::preloads::Preloads;
 use runtime::settings_mirror::SettingsMirror;
 use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
 use runtime::task::Task;
+use runtime::watchdog::Watchdog;
 use runtime::{scrub, threads, throttle};
 use store::db::unfinished;
 use store::disk::beside;
@@ -217,6 +218,7 @@ impl Node {
                 term: Arc::default(),
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
+                relief: Arc::default(),
                 is_superseded: Arc::clone(&is_superseded),
                 published: core.published(),
                 page_readers: Arc::new(sync::Semaphore::new(options::PAGE_READERS)),
@@ -263,6 +265,12 @@ impl Node {
         tasks::spawn_on(&runtime, handle.clone().handle_refusals(refusals));
         tasks::spawn_on(&runtime, handle.clone().monitor_paths());
         report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
+        let watchdog = Watchdog {
+            election_timeout: config.raft.election_timeout,
+            status: handle.shared.status.clone(),
+            unavailable: unavailable_sender.clone(),
+            relief: Arc::clone(&handle.shared.relief),
+        };
         let context = threads::Context {
             tasks,
             inbox,
@@ -287,7 +295,7 @@ impl Node {
             scrubs,
             scrubbing: Arc::clone(&scrubber.busy),
         };
-        let thread = threads::start(core, context, scrubber)?;
+        let thread = threads::start(core, context, scrubber, watchdog)?;
         Ok(Self { handle, thread, fatal, dir: dir.clone() })
     }
 

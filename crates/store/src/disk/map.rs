@@ -17,13 +17,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::ptr;
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError};
 
 use super::heap::{HeapPage, HeapPages};
 use super::page_cache::{PageCache, RecentMisses};
 use super::{Region, grow_with_zeros, undo_growth_if_full};
 use crate::error::StoreError;
+use crate::sync::{AtomicPtr, Mutex, MutexGuard};
 
 /// SIGBUS: reading a mapped page fails with this signal, not with an error, if the disk cannot
 /// deliver the page or if the file was truncated. Pages are therefore probed before they are read
@@ -962,11 +963,11 @@ fn release(heap: *mut HeapPage) -> Option<Box<HeapPage>> {
 
 impl Drop for PageMap {
     fn drop(&mut self) {
-        for slot in self.pieces.iter_mut().filter_map(OnceLock::get_mut).flatten() {
-            drop(release(*slot.get_mut()));
+        for slot in self.pieces.iter_mut().filter_map(OnceLock::take).flatten() {
+            drop(release(slot.into_inner()));
         }
-        for entry in self.limbo.get_mut().unwrap_or_else(PoisonError::into_inner) {
-            drop(release(*entry.heap.get_mut()));
+        for entry in self.limbo.get_mut().unwrap_or_else(PoisonError::into_inner).drain(..) {
+            drop(release(entry.heap.into_inner()));
         }
     }
 }

@@ -20,6 +20,7 @@ pub(crate) mod owner;
 pub(crate) mod page_cache;
 pub mod reserve;
 pub(crate) mod resident;
+pub(crate) mod threads;
 pub mod throttle;
 #[cfg(not(miri))]
 mod unmap;

@@ -18,7 +18,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::Consistency;
-use crate::node::runtime::executor::{Inbox, SubmitError};
+use crate::node::runtime::inbox::{Inbox, SubmitError};
 use crate::node::runtime::task::{Readable, Task, Waiter};
 use crate::tasks;
 use engine::{WriteError, WriteResult};

@@ -20,7 +20,7 @@ mod writes;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,14 +33,15 @@ pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 
-use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
+use super::runtime::inbox::Inbox;
 use super::runtime::preloads::Preloads;
 use super::runtime::scrub::ScrubRequest;
 use super::runtime::settings_mirror::SettingsMirror;
 use super::runtime::status::Status;
 use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
+use super::runtime::watchdog::Relief;
 use super::watch::{Changes, WatchAdmission, WatchPermit};
 use crate::peers::Peers;
 use batches::Batches;
@@ -79,6 +80,7 @@ pub(super) struct Shared {
     /// See [`Handle::is_initialized`].
     pub(super) is_initialized: Arc<AtomicBool>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
+    pub(super) relief: Arc<Mutex<Option<Relief>>>,
     pub(super) is_superseded: Arc<AtomicBool>,
     pub(super) published: Published,
     /// One permit for each thread that may read pages for a client.
@@ -221,6 +223,17 @@ impl Handle {
     #[must_use]
     pub fn unavailable(&self) -> Option<Unavailable> {
         *self.shared.unavailable.borrow()
+    }
+
+    /// Whether requests must not be submitted, because the core would not even reject them.
+    fn is_blocked(&self) -> bool {
+        self.unavailable() == Some(Unavailable::Blocked)
+    }
+
+    /// Calls `relief` repeatedly, from outside all runtimes, while a step of the core waits in the
+    /// kernel. That step may occupy a worker of any runtime that uses this node.
+    pub fn on_delayed_step(&self, relief: impl Fn() + Send + 'static) {
+        *self.shared.relief.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(relief));
     }
 
     /// Subscribes to [`Handle::unavailable`].

@@ -7,7 +7,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, wait_for_leader};
-use crate::node::runtime::executor::SubmitError;
+use crate::node::runtime::inbox::SubmitError;
 use crate::node::runtime::task::{Readable, Task};
 use engine::{Unavailable, WriteError, proven_rules};
 use raft::types::Rules;
@@ -88,6 +88,9 @@ impl Handle {
         let deadline = Instant::now() + timeout;
         let mut leader = self.shared.leader.clone();
         loop {
+            if self.is_blocked() {
+                return Err(ReadError::Unavailable(Unavailable::Blocked));
+            }
             leader.mark_unchanged();
             match timeout_at(deadline, self.shared.batches.confirm_read(consistency)).await {
                 Ok(Ok(Readable::Yes)) => {
@@ -100,6 +103,7 @@ impl Handle {
                 Ok(Ok(Readable::No)) => {}
                 Ok(Err(SubmitError::Full)) => return Err(ReadError::Overloaded),
                 Ok(Err(SubmitError::Stopped)) => return Err(ReadError::Draining),
+                Err(_) if self.is_blocked() => {}
                 Err(_) if leader.borrow().is_none() => return Err(ReadError::NoLeader),
                 Err(_) => return Err(ReadError::TimedOut),
             }

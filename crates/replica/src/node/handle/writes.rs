@@ -245,6 +245,9 @@ impl Handle {
         write: &PendingWrite,
         deadline: Instant,
     ) -> WriteResult<(Applied, u64)> {
+        if self.is_blocked() {
+            return Err(WriteError::Unavailable(Unavailable::Blocked));
+        }
         if let Some(renewal) = write.renewal()
             && let Some(result) = Box::pin(self.renew_in_batch(renewal, deadline)).await
         {

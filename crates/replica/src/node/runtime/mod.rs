@@ -1,8 +1,9 @@
 //! Runs the core on real threads and clocks: feeds it tasks and ticks, performs its actions, and
 //! publishes its status. Start reading at `threads.rs`.
 
-pub(super) mod executor;
+mod executor;
 pub(super) mod foreign_clusters;
+pub(super) mod inbox;
 pub(super) mod preloads;
 pub(super) mod scrub;
 pub(super) mod settings_mirror;
@@ -11,3 +12,4 @@ pub(super) mod task;
 pub(super) mod threads;
 pub(super) mod throttle;
 mod ticks;
+pub(super) mod watchdog;

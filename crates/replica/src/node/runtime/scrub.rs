@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::executor::Inbox;
+use super::inbox::Inbox;
 use super::task::Task;
 use super::throttle::DiskThrottle;
 use engine::Event;

@@ -519,7 +519,7 @@ impl Observer for FileObserver {
 #[derive(Debug)]
 pub(crate) struct PeerObserver {
     pub(crate) peers: PeerSeries,
-    pub(crate) inbox: super::executor::Inbox,
+    pub(crate) inbox: super::inbox::Inbox,
     pub(crate) foreign_clusters: Arc<ForeignClusters>,
     pub(crate) refusals: tokio::sync::mpsc::Sender<Refusal>,
 }

@@ -10,6 +10,7 @@
 //! | `unmap` | closes removed files | freeing the blocks of a large one takes seconds |
 //! | `scrub` | reads the disk for corruption | it takes hours |
 //! | `preload` | reads the database into the page cache | the node serves meanwhile |
+//! | `watchdog` | notices a step that blocks | the core cannot notice that itself |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
@@ -29,8 +30,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
 
-use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
+use super::executor::{COMMANDS, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
+use super::inbox::Inbox;
 use super::preloads::Preloads;
 use super::scrub::{ScrubRequest, Scrubber};
 use super::settings_mirror::SettingsMirror;
@@ -38,6 +40,7 @@ use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
+use super::watchdog::{StepMarker, Watchdog};
 use crate::node::clock::{Clock, StepLimit};
 use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
@@ -144,6 +147,7 @@ pub(crate) fn start(
     mut core: Core<Waiter>,
     context: Context,
     scrubber: Scrubber,
+    watchdog: Watchdog,
 ) -> Result<thread::JoinHandle<()>, StoreError> {
     let checkpoint_throttle = Arc::new(CheckpointThrottle::new(Arc::clone(&context.throttle)));
     let syncs = spawn_sync(&context)?;
@@ -153,6 +157,11 @@ pub(crate) fn start(
     let unmaps = spawn_background("unmap", &context)?;
     spawn("scrub", &context.fatal, move || {
         scrubber.run();
+        Ok(())
+    })?;
+    let (marker, watch_steps) = watchdog.prepare();
+    spawn("watchdog", &context.fatal, move || {
+        watch_steps();
         Ok(())
     })?;
     preload_if_due(&core, &context);
@@ -174,15 +183,16 @@ pub(crate) fn start(
         tasks: Vec::with_capacity(STEP_TASKS),
         actions: None,
         ticks: Ticks::new(tick, Instant::now()),
+        marker,
         stopping: false,
         ended: None,
     };
     node.update_peers();
     spawn("node", &fatal, move || match inbox.run_until_end(node) {
-        Ended::Stopped => Ok(()),
-        Ended::Failed(error) => Err(error),
+        Some(Ended::Stopped) => Ok(()),
+        Some(Ended::Failed(error)) => Err(error),
         // The thread that panicked has reported it.
-        Ended::Panicked => Ok(()),
+        None => Ok(()),
     })
 }
 
@@ -324,6 +334,7 @@ pub(crate) struct NodeLoop {
     /// Boxed, because each step moves it.
     actions: Option<Box<Actions<Waiter>>>,
     ticks: Ticks,
+    marker: StepMarker,
     stopping: bool,
     /// Set when the node has ended. No step runs after that.
     ended: Option<Ended>,
@@ -336,8 +347,6 @@ pub(crate) enum Ended {
     Stopped,
     /// Its store failed.
     Failed(StoreError),
-    /// A thread panicked during a step.
-    Panicked,
 }
 
 impl std::fmt::Debug for NodeLoop {
@@ -347,6 +356,8 @@ impl std::fmt::Debug for NodeLoop {
 }
 
 impl Runnable for NodeLoop {
+    type Ended = Ended;
+
     fn due(&self) -> Instant {
         self.ticks.due()
     }
@@ -358,7 +369,10 @@ impl Runnable for NodeLoop {
         if self.ended.is_some() {
             return Remaining::Work;
         }
-        match self.step(runner) {
+        self.marker.begin();
+        let stepped = self.step(runner);
+        self.marker.end();
+        match stepped {
             Ok(remaining) => remaining,
             Err(error) => {
                 self.ended = Some(Ended::Failed(error));
