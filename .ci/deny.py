@@ -1,8 +1,8 @@
 """Licences, sources, requirements and duplicates, as .ci/deny.toml allows them.
 
-All packages of the three lock files have a licence that is allowed, come from crates.io, are not
+All packages of the four lock files have a licence that is allowed, come from crates.io, are not
 denied and require no `*`. Twice the same crate is looked for in what is shipped alone: what the
-tests, tests/difftest and fuzz use is not in the program. The npm packages that
+tests, tests/difftest, tests/loom and fuzz use is not in the program. The npm packages that
 the dashboard is built from have an allowed licence too.
 
 Of `cargo deny check licenses bans sources`, which takes minutes to build where no built one can be
@@ -21,7 +21,7 @@ from pathlib import Path
 
 from license_expression import get_spdx_licensing
 
-LOCKED = [".", "tests/difftest", "fuzz"]
+LOCKED = [".", "tests/difftest", "tests/loom", "fuzz"]
 CRATES_IO = "registry+https://github.com/rust-lang/crates.io-index"
 LICENSING = get_spdx_licensing()
 
