@@ -250,9 +250,11 @@ ROWS = {
               (metric("mmapd_expiring_tokens"), "{{instance}} tokens"),
               (metric("mmapd_failing_issuers"), "{{instance}} JWT issuers")),
         graph("Stored outcomes", "bytes",
-              "Of requests with an Idempotency-Key. At the limit they are kept for less than the configured time.",
+              "Of requests with an Idempotency-Key. Beyond the limit, those older than two minutes are evicted.",
               (metric("mmapd_idempotency_bytes"), "{{instance}}"),
               (metric("mmapd_idempotency_limit_bytes"), "limit, {{instance}}")),
+        graph("Overdue expiry", "s", "How late the oldest expired key or lease is removed.",
+              (metric("mmapd_expiry_overdue_seconds"), "{{instance}}")),
     ],
 }
 

@@ -32,6 +32,7 @@ mod long_reads;
 mod names;
 mod open_connections;
 mod openapi;
+mod outcomes;
 mod owners;
 mod pages;
 mod parsing;

@@ -141,6 +141,7 @@ impl Alone {
                 history_events: 64,
                 history_bytes: 64 << 10,
                 idempotency_ms: 60_000,
+                idempotency_min_ms: None,
                 idempotency_count: 64,
                 idempotency_bytes: 64 << 10,
             },

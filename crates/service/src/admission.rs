@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::quota_error::Exceeded;
 use super::reads::while_wanted;
 use super::timings::Phase;
 use long_reads::LongReads;
@@ -33,7 +34,7 @@ use queue::{Cost, Queue, Turn};
 use replica::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
 use replica::node::{RENEWALS_MAX, WriteError};
 use settings::Config;
-use state::{Allowance, Command, KeyRange};
+use state::{Allowance, Command, KeyRange, Request};
 use write_turn::WriteTurn;
 
 pub use super::memory_waits::{charge, wait_deadline, wait_for_share};
@@ -293,6 +294,13 @@ pub(super) async fn wait_for_turn<'a>(
 /// The space that the caller's leases and locks may take. The state machine enforces it.
 pub(super) fn allowance(context: &RequestContext) -> Allowance {
     Allowance { payer: caller(context).0, limit: context.handle.lease_allowance() }
+}
+
+/// Admits the result that a write with an idempotency key will store. No quota counts results.
+pub(super) fn admit_outcome(context: &RequestContext, request: &Request) -> Result<(), ApiError> {
+    let (bytes, quota) = (context.config.storage.idempotency_bytes, context.handle.quota());
+    let excess = context.handle.stale_view().excess_outcomes(request, bytes, quota)?;
+    excess.map_or(Ok(()), |excess| Err(Exceeded::outcomes(excess)))
 }
 
 /// Runs `read` on the threads for long reads, when it is the caller's turn.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::ApiError;
-use state::OverQuota;
+use state::{ExcessOutcomes, OverQuota};
 use telemetry::metrics::{self, QuotaResource};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +45,18 @@ impl Exceeded {
              release some, or raise storage.lease_bytes"
         );
         Self { resource: QuotaResource::Bytes, detail, limit, actual, retry_after: None }.counted()
+    }
+
+    /// It limits the bytes that are written within two minutes, and so counts as a rate.
+    pub(super) fn outcomes(ExcessOutcomes { limit, actual, wait_ms }: ExcessOutcomes) -> ApiError {
+        let seconds = wait_ms.div_ceil(1000).max(1);
+        let detail = format!(
+            "recent results of writes with an idempotency key take {actual} of {limit} bytes, and \
+             this owner has more than its share; retry in {seconds}s, send the write without \
+             `prev` and reads, or raise storage.idempotency_bytes"
+        );
+        let resource = QuotaResource::WriteBytes;
+        Self { resource, detail, limit, actual, retry_after: Some(seconds) }.counted()
     }
 
     pub(super) fn rate(

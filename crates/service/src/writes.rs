@@ -89,6 +89,9 @@ async fn replicate(
     super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
     let txn = audit::proposing(context, &request.command);
     context.name_owners(&mut request);
+    if request.idempotency.is_some() {
+        admission::admit_outcome(context, &request)?;
+    }
     let checks_leases = lease_access::needs_check(context, &request);
     if checks_leases {
         // Boxed, so that other writes do not pay for its size.

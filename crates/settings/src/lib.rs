@@ -229,7 +229,8 @@ pub struct Storage {
     /// The leader's setting applies cluster-wide.
     #[serde(with = "units::duration")]
     pub idempotency_window: Duration,
-    /// Space for those results. The owner using the most loses its oldest first.
+    /// Space for those results. The owner using the most loses its oldest first, but none younger than
+    /// two minutes.
     ///
     /// The leader's setting applies cluster-wide.
     #[serde(with = "units::size")]

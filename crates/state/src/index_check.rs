@@ -14,15 +14,15 @@ use std::ops::Bound;
 
 use super::deletions::{Deletions, is_deletion};
 use super::digest::digest;
+use super::expiry::{self, Expiring, key_expiry_key, lease_expiry_key};
 use super::history::{self, Before, Event, EventId, History};
 use super::idempotency;
 use super::leases::allowance::decode_charge;
 use super::leases::claims::{Claim, lease_lock_key};
-use super::leases::{Lease, attached_key, lease_expiry_key};
+use super::leases::{Lease, attached_key};
 use super::meta_prefix::MetaPrefix;
 use super::quotas::{self, Quota};
 use super::record::Record;
-use super::state::key_expiry_key;
 use store::{Snapshot, StoreError, Tree};
 
 /// The indexes that are checked.
@@ -226,12 +226,13 @@ impl<'a> Indexes<'a> {
     }
 
     fn end(&mut self, key: &[u8]) -> Option<()> {
-        let kind = match key.get(8)? {
-            0 => Kind::KeyEnds,
-            1 => Kind::LeaseEnds,
-            _ => return None,
-        };
-        self.add_actual(kind, Tree::Ttl, key, &[]);
+        match expiry::decode(key)? {
+            (_, Expiring::Key(_)) => self.add_actual(Kind::KeyEnds, Tree::Ttl, key, &[]),
+            // A lease must be in exactly one of the two queues.
+            (expiry_ms, Expiring::Lease(id)) => {
+                self.add_actual(Kind::LeaseEnds, Tree::Ttl, &lease_expiry_key(expiry_ms, id), &[]);
+            }
+        }
         Some(())
     }
 

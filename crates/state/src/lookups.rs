@@ -4,18 +4,17 @@
 //! catalog are left out: they are small and often used.
 
 use std::convert::Infallible;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use crate::command::query::Order;
 use crate::command::{Command, Content, KeyRange, Op, Request, Sweep, Txn};
 use crate::deletions::{DeleteBudget, Deletions, Part};
+use crate::expiry::{self, Expiring, Queue, key_expiry_key};
 use crate::history::{Event, EventId, NOWHERE, event_key, link_horizon};
 use crate::idempotency::{outcome_key, scoped};
 use crate::leases::{attached_key, attached_prefix};
 use crate::limits::Limits;
 use crate::record::{Record, header_len};
-use crate::state::{Expiring, key_expiry_key};
 use crate::sweep::probe_history;
 use crate::trees::{as_slices, prefix_bounds};
 use crate::view::View;
@@ -189,15 +188,17 @@ impl Lookups<'_> {
         }
         probe_history(self.probe, sweep, limits);
         if sweep.expire {
-            self.budget = DeleteBudget::new(limits);
-            self.expire(now_ms, limits.sweep_pairs);
+            for queue in Queue::all(self.probe.snapshot().state()) {
+                self.budget = DeleteBudget::new(limits);
+                self.expire(*queue, now_ms, limits.sweep_pairs);
+            }
         }
     }
 
-    fn expire(&mut self, now_ms: u64, most: usize) {
-        let (end, mut left) = (now_ms.saturating_add(1).to_be_bytes(), 1..most);
-        self.probe.scan(Tree::Ttl, (Unbounded, Excluded(&end)), false, |due, _, _| {
-            match Expiring::decode(due) {
+    fn expire(&mut self, queue: Queue, now_ms: u64, most: usize) {
+        let (bounds, mut left) = (queue.between(0, now_ms), 1..most);
+        self.probe.scan(Tree::Ttl, as_slices(&bounds), false, |due, _, _| {
+            match expiry::decode(due).map(|(_, expiring)| expiring) {
                 Some(Expiring::Key(key)) if !self.delete(key) => return false,
                 Some(Expiring::Lease(id)) => self.revoke(id),
                 Some(_) | None => {}

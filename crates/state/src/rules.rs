@@ -121,6 +121,10 @@ pub const CURSOR_PREFIX: Rules = Rules(11);
 pub const QUIET_WATCHES: Rules = Rules(11);
 /// Transactions can have [`crate::Op::Increment`].
 pub const INCREMENTS: Rules = Rules(11);
+/// Leases expire in a queue of their own, ahead of keys: see `expiry.rs`.
+pub const LEASE_QUEUE: Rules = Rules(12);
+/// Sweeps carry [`crate::Sweep::idempotency_min_ms`].
+pub const YOUNG_OUTCOMES: Rules = Rules(12);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

@@ -9,9 +9,8 @@
 //! | `History` | revision, number of the event in it | an event: see `history/` |
 //! | `Deleted` | a deleted key whose delete event is still in the history | the id of that event |
 //! | `Replaced` | revision, number of the event that replaced it, key | a long [`Record`] |
-//! | `Ttl` | expiry time, 0, key | nothing |
-//! | `Ttl` | expiry time, 1, lease | nothing |
-//! | `Session` | 0, idempotency key | the outcome: see `idempotency.rs` |
+//! | `Ttl` | a place in a queue of `expiry.rs` | nothing |
+//! | `Session` | 0, idempotency key | the outcome: see `idempotency/` |
 //! | `Session` | 1, revision | the idempotency key |
 //! | `Session` | 3, owner, 0, revision | the same, if it has an owner |
 //! | `Session` | 2, owner | how many bytes its outcomes take |
@@ -23,6 +22,7 @@ use super::command::usage::Usage;
 use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
 use super::digest::digest;
+use super::expiry::key_expiry_key;
 use super::history::reason::{Cause, Reason};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE};
 use super::leases;
@@ -30,7 +30,7 @@ use super::limits::Limits;
 use super::quotas::QuotaCache;
 use super::record::{OwnedRecord, Record, decode};
 use super::rules;
-use super::trees::{as_slices, corrupt, prefix_bounds, tree_key};
+use super::trees::{as_slices, corrupt, prefix_bounds};
 use store::{Pairs, Steps, StoreError, Tree, Txn};
 
 /// A longer record moves to [`Tree::Replaced`] when it is replaced, instead of being copied into the
@@ -446,24 +446,4 @@ impl<'t, 'd> State<'t, 'd> {
         })?;
         link.flatten().ok_or_else(|| corrupt("event"))
     }
-}
-
-/// What a key of [`Tree::Ttl`] refers to.
-pub(super) enum Expiring<'a> {
-    Key(&'a [u8]),
-    Lease(u64),
-}
-
-impl<'a> Expiring<'a> {
-    pub(super) fn decode(expiry_key: &'a [u8]) -> Option<Self> {
-        match expiry_key.get(8..)? {
-            [0, key @ ..] => Some(Self::Key(key)),
-            [1, id @ ..] => Some(Self::Lease(u64::from_be_bytes(id.try_into().ok()?))),
-            _ => None,
-        }
-    }
-}
-
-pub(super) fn key_expiry_key(expiry_ms: u64, key: &[u8]) -> Vec<u8> {
-    tree_key(&[&expiry_ms.to_be_bytes(), &[0], key])
 }

@@ -7,33 +7,24 @@
 use std::ops::Bound;
 
 use super::command::{Applied, Sweep};
-use super::deletions::{DeleteBudget, Deletions};
+use super::deletions::Deletions;
 use super::digest::digest;
-use super::history::reason::Reason;
 use super::history::{self, Before, EventId, Kind};
+use super::idempotency::retention;
 use super::limits::Limits;
-use super::state::{Expiring, State};
-use super::trees::corrupt;
+use super::state::State;
 use super::view::View;
-use super::{quotas, rules};
+use super::{expiry, quotas, rules};
 use store::{DbState, Probe, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {
     /// Applies [`Command::Sweep`](super::Command::Sweep).
     pub(super) fn sweep(&mut self, sweep: &Sweep) -> Result<Applied, StoreError> {
         let mut more = self.continue_deletions()?;
-        // Expiry gets its own budget, so that large deletions cannot starve it.
-        self.budget = DeleteBudget::new(self.limits);
-        more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
+        more |= sweep.expire && self.expire()?;
         more |= self.trim_history(sweep)?;
         more |= self.continue_counting()?;
-        let before = self.now_ms.saturating_sub(sweep.idempotency_ms);
-        more |= self.forget_outcomes(
-            before,
-            sweep.idempotency_count,
-            sweep.idempotency_bytes,
-            self.limits.sweep_pairs,
-        )?;
+        more |= self.forget_outcomes(sweep)?;
         Ok(Applied::Swept { more })
     }
 
@@ -42,68 +33,6 @@ impl State<'_, '_> {
         let state = self.txn.state_mut();
         state.compact_revision = state.compact_revision.max(revision.min(state.revision));
         Applied::Swept { more: true }
-    }
-
-    /// Deletes expired keys and leases within the budget. Returns whether more remain.
-    fn expire_some(&mut self) -> Result<bool, StoreError> {
-        let end = self.now_ms.saturating_add(1).to_be_bytes();
-        let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
-        let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
-        let more = due.len() == self.limits.sweep_pairs;
-        for (at, _) in due {
-            if self.budget.is_used_up() {
-                return Ok(true);
-            }
-            match Expiring::decode(&at).ok_or_else(|| corrupt("expiry"))? {
-                Expiring::Key(key) => {
-                    let Some(current) = self.current(key)? else { continue };
-                    if !self.budget.take(current.len()) {
-                        return Ok(true);
-                    }
-                    self.erase(key, &current, Reason::Ttl)?;
-                }
-                Expiring::Lease(id) => {
-                    if !self.deletions.has_lease(id) {
-                        self.end(id)?.ok_or_else(|| corrupt("expiry"))?;
-                    }
-                    // Expiring a large lease uses no delete budget, but may use a whole budget of
-                    // steps.
-                    if self.is_bounded() && self.deletions.has_at(self.revision) {
-                        return Ok(true);
-                    }
-                }
-            }
-        }
-        Ok(more)
-    }
-
-    /// Deletes expired keys and leases under rules 1 and 2.
-    fn expire(&mut self) -> Result<bool, StoreError> {
-        let end = self.now_ms.saturating_add(1).to_be_bytes();
-        let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
-        let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
-        let more = due.len() == self.limits.sweep_pairs;
-        let mut budget = self.limits.expire_keys as u64;
-        for (at, _) in due {
-            if budget == 0 {
-                return Ok(true);
-            }
-            match Expiring::decode(&at).ok_or_else(|| corrupt("expiry"))? {
-                Expiring::Key(key) => {
-                    let current = self.current(key)?.ok_or_else(|| corrupt("expiry"))?;
-                    self.erase(key, &current, Reason::Ttl)?;
-                    budget -= 1;
-                }
-                Expiring::Lease(id) => {
-                    let most = usize::try_from(budget).unwrap_or(usize::MAX);
-                    let Some(deleted) = self.end_lease(id, most)? else {
-                        return Ok(true);
-                    };
-                    budget -= deleted;
-                }
-            }
-        }
-        Ok(more)
     }
 
     /// Removes the oldest events, as long as they are surplus. Returns whether there are more to
@@ -252,7 +181,6 @@ impl View {
 /// Whether the leader should propose a sweep at `now_ms`. The limits have slack, so that not every
 /// write causes one. Expired outcomes alone do not trigger a sweep; the next one removes them.
 pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, StoreError> {
-    let slack = |limit: u64| limit.saturating_add(limit / 16);
     let state = snapshot.state();
     if state.deletions > 0 || quotas::is_counting(snapshot)? {
         return Ok(true);
@@ -262,15 +190,16 @@ pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, S
     if has_event_before(snapshot, surplus_end(state, snapshot.entries(Tree::History), &limits))? {
         return Ok(true);
     }
-    let (count, bytes) = (slack(sweep.idempotency_count), slack(sweep.idempotency_bytes));
-    // Each outcome has two pairs in the tree.
-    if snapshot.entries(Tree::Session) / 2 > count || state.session_bytes > bytes {
+    let (idempotency_count, idempotency_bytes) =
+        (slack(sweep.idempotency_count), slack(sweep.idempotency_bytes));
+    let limits = Sweep { idempotency_count, idempotency_bytes, ..*sweep };
+    if retention::has_surplus(snapshot, now_ms, &limits)? {
         return Ok(true);
     }
-    if !sweep.expire || snapshot.entries(Tree::Ttl) == 0 {
-        return Ok(false);
-    }
-    let end = now_ms.saturating_add(1).to_be_bytes();
-    let mut due = snapshot.scan(Tree::Ttl, Bound::Unbounded, Bound::Excluded(&end), false);
-    Ok(due.next()?.is_some())
+    Ok(sweep.expire && expiry::first_due(snapshot, 0, now_ms)?.is_some())
+}
+
+/// The size beyond which `limit` causes a sweep.
+pub(super) fn slack(limit: u64) -> u64 {
+    limit.saturating_add(limit / 16)
 }

@@ -7,8 +7,10 @@ mod bounded_work;
 mod catalog;
 mod deletions;
 mod events;
+mod expiry;
 mod limits;
 mod model;
+mod outcomes;
 mod owners;
 mod quiet_watches;
 mod quotas;
@@ -205,6 +207,7 @@ fn keep_all() -> Sweep {
         history_bytes: most,
         young: None,
         idempotency_ms: most,
+        idempotency_min_ms: None,
         idempotency_count: most,
         idempotency_bytes: most,
     }

@@ -34,6 +34,7 @@ mod model;
 mod nodes;
 mod requests;
 mod set_back;
+mod sweeps;
 mod tasks;
 
 use std::collections::{BTreeMap, BinaryHeap};
@@ -62,6 +63,7 @@ use wire::{Address, WireError};
 
 pub(crate) use archive::ArchivePlan;
 pub(crate) use model::SMALL;
+pub(crate) use sweeps::earliest_expiry;
 
 use linear::{Action, Expect, History, OpId, Outcome};
 
@@ -293,6 +295,9 @@ pub(crate) struct Report {
     pub(crate) replays: u64,
     /// Entries with an idempotency key that changed a key.
     pub(crate) named_changes: u64,
+    /// Runs in which young results exceeded their size limit, and results that were evicted.
+    pub(crate) over_result_limit: u64,
+    pub(crate) evicted_results: u64,
     /// Writes that were sent on to the leader, and those that newer accounts allowed again.
     pub(crate) forwarded: u64,
     pub(crate) reauthorized: u64,
@@ -372,6 +377,8 @@ impl Report {
         self.retries += other.retries;
         self.replays += other.replays;
         self.named_changes += other.named_changes;
+        self.over_result_limit += other.over_result_limit;
+        self.evicted_results += other.evicted_results;
         self.forwarded += other.forwarded;
         self.reauthorized += other.reauthorized;
         self.reauthorized_jwts += other.reauthorized_jwts;
@@ -560,6 +567,7 @@ pub(crate) struct Sim {
     revocations: accounts::Revocations,
     /// The entry that applied the write with each idempotency key.
     executed: BTreeMap<Bytes, u64>,
+    sweeps: sweeps::SweepOracle,
     /// `cut[a][b]`: nothing gets from a to b.
     cut: Vec<Vec<bool>>,
     cuts: u64,
@@ -656,6 +664,7 @@ impl Sim {
             keepers: Vec::new(),
             revocations: accounts::Revocations::default(),
             executed: BTreeMap::new(),
+            sweeps: sweeps::SweepOracle::default(),
             cut: vec![vec![false; nodes]; nodes],
             cuts: 0,
             dead: Vec::new(),

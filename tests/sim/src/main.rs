@@ -28,6 +28,7 @@ mod learners;
 mod log_retention;
 mod lost_sectors;
 mod old_programs;
+mod outcomes;
 mod page_reads;
 #[path = "../../../crates/raft/tests/protocol/random/quorum.rs"]
 mod quorum;

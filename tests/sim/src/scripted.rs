@@ -326,6 +326,7 @@ impl Lab {
                 history_events: u64::MAX,
                 history_bytes: u64::MAX,
                 idempotency_ms: u64::MAX,
+                idempotency_min_ms: Some(state::OUTCOME_MIN_MS),
                 idempotency_count: u64::MAX,
                 idempotency_bytes: u64::MAX,
             },

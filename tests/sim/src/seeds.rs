@@ -56,6 +56,8 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(transfers > seeds, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
     assert!(total.named_changes > 10 * seeds, "idempotent writes were found in the history");
+    assert!(total.over_result_limit > seeds / 8, "young results exceeded their size limit");
+    assert!(total.evicted_results > seeds, "and older ones were evicted");
     assert!(total.forwarded > 10 * seeds, "followers forwarded writes");
     assert!(total.revocations > seeds, "tokens were revoked");
     total.holders.assert_exercised(seeds);

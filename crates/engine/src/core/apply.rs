@@ -89,8 +89,12 @@ impl<W> Core<W> {
                 actions.measured.steps += steps;
                 if let Some(state::Applied::Swept { more }) = &applied {
                     self.sweep_state.more = *more;
-                } else if steps > costly {
-                    self.costly_until_tick = self.ticks + COSTLY_TICKS;
+                    self.sweep_state.round.note_sweep(*more);
+                } else {
+                    self.sweep_state.round.note_other_entry(steps);
+                    if steps > costly {
+                        self.costly_until_tick = self.ticks + COSTLY_TICKS;
+                    }
                 }
                 self.answer(id, applied, steps, actions);
             }

@@ -62,6 +62,7 @@ mod rules;
 mod silence;
 mod snapshot_transfers;
 pub(super) mod sweep;
+mod sweep_rounds;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -632,15 +633,26 @@ impl<W> Core<W> {
         payload: Bytes,
         actions: &mut Actions<W>,
     ) -> Result<Option<LogId>, StoreError> {
+        self.propose_all_own(kind, &[payload], actions)
+    }
+
+    /// Like [`Self::propose_own`], for all of these entries or none. Returns the first one's ID.
+    fn propose_all_own(
+        &mut self,
+        kind: EntryKind,
+        payloads: &[Bytes],
+        actions: &mut Actions<W>,
+    ) -> Result<Option<LogId>, StoreError> {
         if self.is_displaced() {
             return Ok(None);
         }
-        let sizes = vec![u32::try_from(payload.len()).expect("it is a few numbers")];
+        let size = |payload: &Bytes| u32::try_from(payload.len()).expect("it is a few numbers");
+        let sizes = payloads.iter().map(size).collect();
         self.effects().proposed = None;
         self.step_raft_with(
             Input::Propose { sizes },
             &Verified::default(),
-            (kind, &[payload]),
+            (kind, payloads),
             actions,
         )?;
         Ok(self.effects().proposed.take().and_then(Result::ok))

@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 
 use super::Core;
+use super::sweep_rounds::Round;
 use crate::messages::Actions;
 use raft::types::{EntryKind, Index};
 use state::{Command, Request, Sweep, rules};
 use store::{StoreError, Tree};
 
-/// A full disk keeps 1/`FULL_DISK_PART` of the history.
+/// A full disk keeps 1/`FULL_DISK_PART` of the history, and outcomes for that part of their time.
 const FULL_DISK_PART: u64 = 16;
 /// Above this size, the history is also limited to the remaining free space.
 const HISTORY_MIN: u64 = 64 << 20;
@@ -24,6 +25,9 @@ pub(super) struct SweepState {
     proposed: Index,
     /// The last sweep has not removed everything that is due.
     pub(super) more: bool,
+    pub(super) round: Round,
+    /// A lack of space has shortened the time for which outcomes are kept.
+    shortens_outcomes: bool,
     ages: Ages,
     /// The newest sweep trims the history for its size.
     trims_for_size: bool,
@@ -51,6 +55,12 @@ impl Ages {
         }
         self.0.front().filter(|first| since(first) >= age_us).map_or(0, |(_, old)| old + 1)
     }
+}
+
+/// The time for which to keep outcomes that take `bytes`. It falls with the `free` space, once that is less.
+fn shortened(min_ms: u64, bytes: u64, free: u64) -> u64 {
+    let scaled = u128::from(min_ms) * u128::from(free) / u128::from(bytes.max(1));
+    u64::try_from(scaled).unwrap_or(u64::MAX).clamp(min_ms / FULL_DISK_PART, min_ms)
 }
 
 /// How much history the leader keeps.
@@ -90,16 +100,47 @@ impl<W> Core<W> {
         configured.min(self.db.free_space().max(HISTORY_MIN))
     }
 
-    /// Proposes a sweep if something is due. Only one such entry is in progress at a time.
+    /// How long outcomes are kept now, whatever their size.
+    fn outcome_min_ms(&self) -> Option<u64> {
+        let (state, sweep) = (self.db.state(), &self.options.sweep);
+        if state.rules < rules::YOUNG_OUTCOMES {
+            return None;
+        }
+        let configured = sweep.idempotency_min_ms?;
+        if state.session_bytes <= sweep.idempotency_bytes {
+            return Some(configured);
+        }
+        let free = if self.is_disk_full() { 0 } else { self.db.free_space() };
+        Some(shortened(configured, state.session_bytes, free))
+    }
+
+    /// Logs when sweeps begin to evict outcomes early.
+    fn note_outcome_min(&mut self, min_ms: Option<u64>) {
+        let is_short = min_ms.is_some() && min_ms < self.options.sweep.idempotency_min_ms;
+        if is_short && !self.sweep_state.shortens_outcomes {
+            telemetry::log!(
+                WARN,
+                kept_ms = min_ms,
+                "idempotency results are evicted early, so a late retry may be applied twice: \
+                 free disk space"
+            );
+        }
+        self.sweep_state.shortens_outcomes = is_short;
+    }
+
+    /// Proposes a round of sweeps if something is due. Only one round is in progress at a time.
     pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
         let young = self.sweep_state.ages.young(now_us, self.db.state().revision, age_us);
         if !self.raft.is_leader() {
             (self.sweep_state.proposed, self.sweep_state.more) = (Index(0), false);
+            self.sweep_state.round = Round::default();
             return Ok(());
         }
-        // Unapplied entries may already remove the data that is due.
-        if self.applied < self.sweep_state.proposed || self.can_apply() || self.is_rebuilding() {
+        // An earlier leader's entries may already remove the data that is due. Waiting for clients'
+        // entries too would let them starve the sweeps.
+        let has_inherited = self.can_apply() && self.db.state().applied.term < self.raft.term();
+        if self.applied < self.sweep_state.proposed || has_inherited || self.is_rebuilding() {
             return Ok(());
         }
         self.sweep_state.more = false;
@@ -119,30 +160,38 @@ impl<W> Core<W> {
         let young = (age_us > 0 && rules >= rules::HISTORY_AGE).then_some(young);
         // Clients that had no leader get time to renew their leases.
         let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
-        let sweep = Sweep { expire, young, history_bytes, ..self.options.sweep };
+        let idempotency_min_ms = self.outcome_min_ms();
+        let sweep =
+            Sweep { expire, young, history_bytes, idempotency_min_ms, ..self.options.sweep };
         let now_ms = self.time_ms.max(self.clock.for_entry(now_us));
         let snapshot = self.db.published().snapshot();
         let saves_clock =
             now_ms - self.time_ms >= CLOCK_INTERVAL_MS && snapshot.entries(Tree::Ttl) > 0;
-        let is_due = state::is_due(&snapshot, now_ms, &sweep);
+        let overdue_ms = state::is_due(&snapshot, now_ms, &sweep).and_then(|is_due| {
+            (is_due || saves_clock).then(|| state::overdue_ms(&snapshot, now_ms)).transpose()
+        });
         drop(snapshot);
-        match is_due {
-            Ok(false) if !saves_clock => return Ok(()),
-            Ok(_) => {}
+        let overdue_ms = match overdue_ms {
+            Ok(None) => return Ok(()),
+            Ok(Some(overdue_ms)) => overdue_ms,
             Err(error @ StoreError::Corrupt { .. }) => {
                 return self.rebuild_database(error, actions);
             }
             Err(error) => return Err(error),
-        }
+        };
         // If the protocol rejects it now, the next tick tries again.
         let wall_ms = if rules >= rules::TIME_AND_OWNER { self.now.wall_ms } else { 0 };
         let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
         if !self.has_pages_of_sweep(&request, now_ms, actions) {
             return Ok(());
         }
+        let size = self.sweep_state.round.next_size(overdue_ms, &self.options.limits);
         let payload = request.encode();
-        if let Some(entry) = self.propose_own(EntryKind::Command, payload, actions)? {
-            self.sweep_state.proposed = entry.index;
+        let payloads: Vec<_> = (0..size).map(|_| payload.clone()).collect();
+        if let Some(first) = self.propose_all_own(EntryKind::Command, &payloads, actions)? {
+            self.sweep_state.proposed = Index(first.index.0 + size - 1);
+            self.sweep_state.round = Round::default();
+            self.note_outcome_min(idempotency_min_ms);
             self.sweep_state.trims_for_size = self.db.state().history_bytes > history_bytes;
         }
         Ok(())
@@ -152,6 +201,12 @@ impl<W> Core<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outcomes_are_kept_for_less_time_only_when_they_exceed_the_free_space() {
+        let kept = [u64::MAX, 1000, 500, 0].map(|free| shortened(120_000, 1000, free));
+        assert_eq!(kept, [120_000, 120_000, 60_000, 7500]);
+    }
 
     #[test]
     fn a_change_is_young_for_at_least_its_age_and_little_longer() {

@@ -137,6 +137,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
     let tick = config.raft.tick.as_millis().max(1);
     let interval = config.storage.checkpoint_interval.as_millis() / tick;
     let history = history_limits(&config.storage);
+    let idempotency_ms =
+        u64::try_from(config.storage.idempotency_window.as_millis()).unwrap_or(u64::MAX);
     CoreOptions {
         batch_bytes: usize::try_from(config.raft.max_batch).unwrap_or(usize::MAX),
         inflight_bytes: usize::try_from(config.raft.max_inflight_bytes).unwrap_or(usize::MAX),
@@ -164,8 +166,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
             expire: true,
             history_events: history.events,
             history_bytes: history.bytes,
-            idempotency_ms: u64::try_from(config.storage.idempotency_window.as_millis())
-                .unwrap_or(u64::MAX),
+            idempotency_ms,
+            idempotency_min_ms: Some(idempotency_ms.min(state::OUTCOME_MIN_MS)),
             idempotency_count: u64::MAX,
             idempotency_bytes: config.storage.idempotency_bytes,
         },

@@ -492,7 +492,9 @@ pub struct Sweep {
     pub young: Option<u64>,
     /// How long to keep the outcomes of requests with an idempotency key, in milliseconds.
     pub idempotency_ms: u64,
-    /// Maximum number of outcomes to keep.
+    /// Younger outcomes are exempt from `idempotency_bytes`. `None`: all are evicted alike.
+    pub idempotency_min_ms: Option<u64>,
+    /// Maximum number of outcomes to keep, unless `idempotency_min_ms` is set.
     pub idempotency_count: u64,
     /// Maximum number of bytes of outcomes to keep.
     pub idempotency_bytes: u64,
@@ -551,6 +553,9 @@ impl Command {
         if let Self::CompactBefore { .. } = self {
             return rules::HIGH_WATER_MARKS;
         }
+        if let Self::Sweep(Sweep { idempotency_min_ms: Some(_), .. }) = self {
+            return rules::YOUNG_OUTCOMES;
+        }
         if let Self::Sweep(Sweep { young: Some(_), .. }) = self {
             return rules::HISTORY_AGE;
         }
@@ -560,6 +565,17 @@ impl Command {
         let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
             || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
         if is_newer { rules::ETCD_COMMANDS } else { Rules::FIRST }
+    }
+
+    /// Whether its result can contain stored keys and values.
+    pub(crate) fn returns_values(&self) -> bool {
+        let returns = |op: &Op| match op {
+            Op::Put { prev, .. } | Op::Delete { prev, .. } => *prev,
+            Op::Get { .. } | Op::Query(_) => true,
+            Op::Grant { .. } | Op::Txn(_) | Op::Increment(_) => false,
+        };
+        matches!(self, Self::Put { prev: true, .. } | Self::Delete { prev: true, .. })
+            || matches!(self, Self::Txn(txn) if txn.any_step(returns))
     }
 
     /// Whether the command can create a lease.

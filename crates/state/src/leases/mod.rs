@@ -88,10 +88,3 @@ pub(crate) fn attached_prefix(id: u64) -> Vec<u8> {
 pub(crate) fn attached_key(id: u64, key: &[u8]) -> Vec<u8> {
     tree_key(&[&MetaPrefix::AttachedKey.bytes(), &id.to_be_bytes(), key])
 }
-
-pub(crate) fn lease_expiry_key(expiry_ms: u64, id: u64) -> [u8; 17] {
-    let mut key = [1; 17];
-    key[..8].copy_from_slice(&expiry_ms.to_be_bytes());
-    key[9..].copy_from_slice(&id.to_be_bytes());
-    key
-}

@@ -1,7 +1,7 @@
 //! Grants, renews and ends leases.
 
 use super::allowance::LEASE_BYTES;
-use super::{ENDING, Lease, attached_prefix, drawn_ids, lease_expiry_key, lease_key};
+use super::{ENDING, Lease, attached_prefix, drawn_ids, lease_key};
 use crate::command::{Applied, Granted, Request};
 use crate::history::reason::Reason;
 use crate::rules;
@@ -46,7 +46,7 @@ impl State<'_, '_> {
         let lease = Lease { ttl_ms, expiry_ms: self.now_ms.saturating_add(ttl_ms), owner };
         self.new_lease = id;
         self.set(Tree::Meta, &lease_key(id), &lease.encode(), None)?;
-        self.set(Tree::Ttl, &lease_expiry_key(lease.expiry_ms, id), &[], None)?;
+        self.enqueue_lease(id, lease.expiry_ms)?;
         self.charge_for(&lease_key(id), LEASE_BYTES)?;
         Ok(Granted { id, ttl_ms })
     }
@@ -93,8 +93,8 @@ impl State<'_, '_> {
         old: &Lease,
         expiry_ms: u64,
     ) -> Result<(), StoreError> {
-        self.unset(Tree::Ttl, &lease_expiry_key(old.expiry_ms, id), &[])?;
-        self.set(Tree::Ttl, &lease_expiry_key(expiry_ms, id), &[], None)?;
+        self.dequeue_lease(id, old.expiry_ms)?;
+        self.enqueue_lease(id, expiry_ms)?;
         self.set(Tree::Meta, &lease_key(id), &old.encode_with(expiry_ms), Some(&old.encode()))
     }
 
@@ -135,7 +135,7 @@ impl State<'_, '_> {
 
     /// Removes a lease that has no more keys.
     pub(crate) fn remove_lease_itself(&mut self, id: u64, lease: &Lease) -> Result<(), StoreError> {
-        self.unset(Tree::Ttl, &lease_expiry_key(lease.expiry_ms, id), &[])?;
+        self.dequeue_lease(id, lease.expiry_ms)?;
         self.refund(&lease_key(id))?;
         self.unset(Tree::Meta, &lease_key(id), &lease.encode())
     }

@@ -224,6 +224,7 @@ impl Draw<'_> {
             history_bytes: limit(20_000),
             young: None,
             idempotency_ms: limit(100),
+            idempotency_min_ms: None,
             idempotency_count: limit(4),
             idempotency_bytes: limit(2000),
             expire: !self.one_in(4),

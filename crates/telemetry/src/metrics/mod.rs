@@ -118,6 +118,7 @@ pub struct Metrics {
     /// Indexed by [`QuotaResource`].
     pub quota_rejections: [Counter; 4],
     pub kv_revision: Gauge,
+    pub expiry_overdue: Gauge,
     pub idempotency_bytes: Gauge,
     pub idempotency_limit: Gauge,
     pub watch: WatchMetrics,
@@ -342,14 +343,18 @@ impl Metrics {
             kv_keys: gauge("mmapd_kv_keys", "Keys stored"),
             quota_rejections: quotas::rejections(r),
             kv_revision: gauge("mmapd_kv_revision", "Revision of the newest change"),
+            expiry_overdue: gauge(
+                "mmapd_expiry_overdue_seconds",
+                "How long ago the oldest key or lease that still exists should have expired",
+            ),
             idempotency_bytes: gauge(
                 "mmapd_idempotency_bytes",
                 "Size of the stored outcomes of requests with an Idempotency-Key",
             ),
             idempotency_limit: gauge(
                 "mmapd_idempotency_limit_bytes",
-                "storage.idempotency_bytes; at this size outcomes are kept for less than \
-                 storage.idempotency_window",
+                "storage.idempotency_bytes; beyond this size, outcomes older than two minutes are \
+                 evicted",
             ),
             watch: WatchMetrics::register(r),
             config_reloads: ReloadMetrics::register(r),

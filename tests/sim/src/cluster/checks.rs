@@ -238,6 +238,6 @@ impl Sim {
         }
         let switched = want.is_some_and(|state| state.rules == NEWEST);
         self.report.switched = switched.into();
-        Ok(())
+        self.check_swept(leader)
     }
 }

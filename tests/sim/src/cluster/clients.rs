@@ -226,9 +226,10 @@ impl Sim {
     ) -> Result<(), Violation> {
         let named = entries.iter().filter(|it| it.kind == EntryKind::Command).filter_map(|entry| {
             let request = Request::decode(&entry.payload)?;
-            Some((entry.id.index.0, request.idempotency?.key, request.caller))
+            Some((entry, request.idempotency?.key, request.caller, request.owner))
         });
-        for (index, key, caller) in named {
+        for (entry, key, caller, owner) in named {
+            let index = entry.id.index.0;
             let budget = ChangeBudget { between: (1, usize::MAX), within: (1, usize::MAX) };
             // A page may be corrupt.
             let changes = view.changes_of(&ChangePosition::after(index - 1), |_| true, budget);
@@ -238,6 +239,7 @@ impl Sim {
                 return Err(Violation(format!("{change:?} was requested by {caller:?}")));
             }
             self.report.named_changes += 1;
+            self.sweeps.note_result(entry.time_ms, owner, key.clone());
             if let Some(first) = self.executed.insert(key.clone(), index) {
                 return Err(Violation(format!(
                     "entries {first} and {index} both apply the write with idempotency key {key:?}"

@@ -244,6 +244,7 @@ impl Sim {
         self.record_history(&entries);
         let view = View::new(snapshot);
         self.check_applied_once(&view, &entries)?;
+        self.check_young_results(&view, &entries)?;
         if self.model.applied < applied {
             return Ok(());
         }

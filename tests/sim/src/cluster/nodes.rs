@@ -77,16 +77,7 @@ impl Sim {
             digest_entries: 64,
             history_age_us: 100_000,
             limits: self.plan.limits,
-            sweep: Sweep {
-                young: None,
-                expire: true,
-                history_events: 64,
-                history_bytes: 64 << 10,
-                // A name must be known until its client has given up, however the clocks jump.
-                idempotency_ms: u64::MAX,
-                idempotency_count: 4_096,
-                idempotency_bytes: 4 << 20,
-            },
+            sweep: self.plan.sweep(),
         }
     }
 

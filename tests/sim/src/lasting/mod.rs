@@ -1,6 +1,7 @@
 //! Clusters whose faults last while they are judged. `cluster` heals slow disks and links first, so it
 //! cannot see a member that answers heartbeats and does no work.
 
+mod expiry;
 mod handovers;
 mod stalls;
 mod world;

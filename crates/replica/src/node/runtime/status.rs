@@ -2,6 +2,7 @@
 //! `/v1/status`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -324,6 +325,11 @@ impl MetricsRecorder {
         metrics.kv_revision.set(metrics::lossy(snapshot.state().revision));
         metrics.kv_keys.set(metrics::lossy(state::keys(&snapshot)));
         metrics.idempotency_bytes.set(metrics::lossy(snapshot.state().session_bytes));
+        // Sweeps and scrubs report a corrupt page.
+        if let Ok(overdue_ms) = state::overdue_ms(&snapshot, core.time_ms().load(Ordering::Relaxed))
+        {
+            metrics.expiry_overdue.set(Duration::from_millis(overdue_ms).as_secs_f64());
+        }
         metrics.log_size_bytes.set(metrics::lossy(core.log().size_bytes()));
         metrics.db_size_bytes.set(metrics::lossy(core.db().size_bytes()));
         metrics.db_live_bytes.set(metrics::lossy(core.db().live_bytes()));

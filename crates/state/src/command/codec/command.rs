@@ -300,6 +300,7 @@ impl Code for Sweep {
             history_bytes: u64::parse(input)?,
             young: None,
             idempotency_ms: u64::parse(input)?,
+            idempotency_min_ms: None,
             idempotency_count: u64::parse(input)?,
             idempotency_bytes: u64::parse(input)?,
         })
@@ -325,6 +326,7 @@ const ALARM: u8 = 16;
 const COMPACT_BEFORE: u8 = 17;
 const CATALOG: u8 = 18;
 const QUOTA: u8 = 20;
+const SWEEP_WITH_MIN: u8 = 21;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -392,7 +394,11 @@ impl Code for Command {
                 writes.put(out);
             }
             Self::Sweep(sweep) => {
-                if let Some(young) = sweep.young {
+                if let Some(min_ms) = sweep.idempotency_min_ms {
+                    out.push(SWEEP_WITH_MIN);
+                    min_ms.put(out);
+                    sweep.young.put(out);
+                } else if let Some(young) = sweep.young {
                     out.push(SWEEP_OF_OLD);
                     young.put(out);
                 } else {
@@ -469,6 +475,10 @@ impl Code for Command {
                 let young = Some(u64::parse(input)?);
                 Self::Sweep(Sweep { young, ..Sweep::parse(input)? })
             }
+            SWEEP_WITH_MIN => {
+                let (idempotency_min_ms, young) = (Some(u64::parse(input)?), Option::parse(input)?);
+                Self::Sweep(Sweep { idempotency_min_ms, young, ..Sweep::parse(input)? })
+            }
             COMPACT => Self::Compact { revision: u64::parse(input)? },
             COMPACT_BEFORE => Self::CompactBefore { revision: u64::parse(input)? },
             CATALOG => {
@@ -527,6 +537,7 @@ pub(crate) fn trims_history(payload: &Bytes) -> bool {
         Some(
             &(SWEEP
                 | SWEEP_OF_OLD
+                | SWEEP_WITH_MIN
                 | COMPACT
                 | COMPACT_BEFORE
                 | OWNER
@@ -752,6 +763,12 @@ mod tests {
                 changes: vec![("a".into(), Some("b".into())), ("c".into(), None)],
             },
             Command::Sweep(Sweep { young: Some(8), ..Sweep::default() }),
+            Command::Sweep(Sweep { idempotency_min_ms: Some(9), ..Sweep::default() }),
+            Command::Sweep(Sweep {
+                idempotency_min_ms: Some(0),
+                young: Some(8),
+                ..Sweep::default()
+            }),
             Command::Batch(vec![
                 Write { key: key.clone(), put: Some(content()), conditions },
                 Write { key, put: None, conditions: Conditions::default() },

@@ -2,7 +2,7 @@
 //! first outcome, and the command is not applied again. This also works after a crash or a change
 //! of the leader.
 //!
-//! Idempotency keys are scoped by token owner: see [`scoped`].
+//! Idempotency keys are scoped by token owner: see [`scoped`]. `retention.rs` decides how long an outcome is kept.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -11,6 +11,8 @@
 //! | 24..32 | time in milliseconds of the replicated clock |
 //! | 32.. | the outcome |
 
+pub(super) mod retention;
+
 use bytes::Bytes;
 
 use super::command::query::Found;
@@ -18,6 +20,7 @@ use super::command::{Applied, Idempotency, OpResult};
 use super::rules::OPERATOR_RETRIES;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
+use super::view::View;
 use store::db::VALUE_MAX;
 use store::{StoreError, Tree};
 
@@ -105,13 +108,6 @@ fn strip_result(result: &mut OpResult) {
     }
 }
 
-/// One owner's outcomes, in eviction order.
-struct Queue {
-    /// The common prefix of their order keys.
-    prefix: Vec<u8>,
-    bytes: u64,
-}
-
 impl State<'_, '_> {
     /// Returns the outcome of an earlier request with this idempotency key.
     pub(super) fn stored_outcome(
@@ -187,65 +183,11 @@ impl State<'_, '_> {
             (bytes, old) => self.set(Tree::Session, &at, &bytes.to_le_bytes(), old.as_deref()),
         }
     }
+}
 
-    /// Evicts outcomes older than `before_ms`. Then, while `count` or `bytes` is exceeded, evicts
-    /// the oldest outcome of the owner that uses the most space. Removes at most `budget`, and
-    /// returns whether more may remain.
-    pub(super) fn forget_outcomes(
-        &mut self,
-        before_ms: u64,
-        count: u64,
-        bytes: u64,
-        budget: usize,
-    ) -> Result<bool, StoreError> {
-        let mut queues = self.queues()?;
-        let mut left = budget;
-        for queue in &mut queues {
-            while left > 0 && self.forget_first(queue, before_ms)? {
-                left -= 1;
-            }
-        }
-        while left > 0
-            && (self.txn.entries(Tree::Session) / 2 > count
-                || self.txn.state().session_bytes > bytes)
-            && let Some(largest) = queues.iter_mut().max_by_key(|queue| queue.bytes)
-            && self.forget_first(largest, u64::MAX)?
-        {
-            left -= 1;
-        }
-        Ok(left == 0)
-    }
-
-    /// The outcomes without an owner, then those of each owner.
-    fn queues(&mut self) -> Result<Vec<Queue>, StoreError> {
-        let mut queues = vec![Queue { prefix: vec![SHARED], bytes: 0 }];
-        for (stored_key, usage) in self.collect_prefix(Tree::Session, &[USAGE], usize::MAX)? {
-            let prefix = order_prefix(stored_key.get(1..).unwrap_or_default());
-            queues.push(Queue { prefix, bytes: number(&usage, 0).unwrap_or(0) });
-        }
-        let owned: u64 = queues.iter().map(|queue| queue.bytes).sum();
-        queues[0].bytes = self.txn.state().session_bytes.saturating_sub(owned);
-        Ok(queues)
-    }
-
-    /// Removes the first outcome of a queue if it is older than `before_ms`.
-    fn forget_first(&mut self, queue: &mut Queue, before_ms: u64) -> Result<bool, StoreError> {
-        let first = self.collect_prefix(Tree::Session, &queue.prefix, 1)?.pop();
-        let Some((order, name)) = first else { return Ok(false) };
-        let at = outcome_key(&name);
-        let stored = self.txn.get(Tree::Session, &at)?.ok_or_else(|| corrupt("outcome"))?;
-        if number(&stored, 24).ok_or_else(|| corrupt("outcome"))? >= before_ms {
-            return Ok(false);
-        }
-        self.unset(Tree::Session, &at, &stored)?;
-        self.unset(Tree::Session, &order, &name)?;
-        let weight = weight(&name, &stored);
-        if let Some(owner) = owner_of(&name) {
-            self.count_bytes(owner, |bytes| bytes.saturating_sub(weight))?;
-        }
-        let state = self.txn.state_mut();
-        state.session_bytes = state.session_bytes.saturating_sub(weight);
-        queue.bytes = queue.bytes.saturating_sub(weight);
-        Ok(true)
+impl View {
+    /// Is an outcome stored for this idempotency key of [`crate::Request::owner`]?
+    pub fn has_outcome(&self, owner: Option<&Bytes>, key: &Bytes) -> Result<bool, StoreError> {
+        Ok(self.snapshot.get(Tree::Session, &outcome_key(&scoped(owner, key)))?.is_some())
     }
 }

@@ -1,0 +1,141 @@
+//! What sweeps must keep, and what they must have removed once the cluster has settled.
+//! `lasting/expiry.rs` judges expiry under a lasting load.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::atomic::Ordering;
+
+use state::View;
+
+use super::*;
+
+/// No result is evicted earlier. A client gives up before that, even by the fastest clock.
+const KEPT_MS: u64 = 15_000;
+const WINDOW_MS: u64 = 18_000;
+/// How late a settled cluster may be with anything that is due.
+const LATE_MS: u64 = 1000;
+/// How many of the oldest young results are looked up after each sweep.
+const LOOKUPS: usize = 8;
+
+impl Plan {
+    pub(super) fn sweep(&self) -> Sweep {
+        Sweep {
+            young: None,
+            expire: true,
+            history_events: 64,
+            history_bytes: 64 << 10,
+            idempotency_ms: WINDOW_MS,
+            // A full disk shortens it to a sixteenth.
+            idempotency_min_ms: Some(if self.io_faults { 16 * KEPT_MS } else { KEPT_MS }),
+            idempotency_count: u64::MAX,
+            // Older feature versions evict results of any age.
+            idempotency_bytes: if self.upgrades { 4 << 20 } else { 2 << 10 },
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SweepOracle {
+    /// The time, owner and idempotency key of each write that changed a key, oldest first.
+    results: Vec<(u64, Option<Bytes>, Bytes)>,
+    /// The term and time of the newest sweep.
+    last_sweep: Option<(u64, u64)>,
+}
+
+impl SweepOracle {
+    pub(super) fn note_result(&mut self, time_ms: u64, owner: Option<Bytes>, key: Bytes) {
+        self.results.push((time_ms, owner, key));
+    }
+
+    /// Looks up the oldest `most` results that must still exist.
+    fn check_kept(&self, view: &View, most: usize) -> Result<(), Violation> {
+        let first = self.results.partition_point(|it| it.0 + KEPT_MS < view.time_ms());
+        for (time_ms, owner, key) in self.results[first..].iter().take(most) {
+            // A page may be corrupt.
+            if view.has_outcome(owner.as_ref(), key).is_ok_and(|is_stored| !is_stored) {
+                let age_ms = view.time_ms() - time_ms;
+                return Err(Violation(format!("the result of {key:?} is gone after {age_ms} ms")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The earliest expiry of any key or lease. It reads the records, and not the queues that sweeps use.
+pub(crate) fn earliest_expiry(snapshot: &store::Snapshot) -> Result<Option<u64>, StoreError> {
+    let mut expiries = Vec::new();
+    let mut keys = snapshot.scan(Tree::Kv, Unbounded, Unbounded, false);
+    while let Some((_, stored)) = keys.next()? {
+        expiries.push(state::Record::decode(stored).expect("a record").expiry_ms);
+    }
+    let mut leases = snapshot.scan(Tree::Meta, Excluded(b"L"), Excluded(b"M"), false);
+    while let Some((_, stored)) = leases.next()? {
+        expiries.push(number_at(stored, 8));
+    }
+    Ok(expiries.into_iter().filter(|expiry_ms| *expiry_ms != 0).min())
+}
+
+fn number_at(stored: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(*stored[at..].first_chunk().expect("a number"))
+}
+
+/// The time and the size of each stored result.
+fn stored_results(snapshot: &store::Snapshot) -> Result<Vec<(u64, u64)>, StoreError> {
+    let mut results = Vec::new();
+    let mut scan = snapshot.scan(Tree::Session, Unbounded, Excluded(&[1]), false);
+    while let Some((key, stored)) = scan.next()? {
+        results.push((number_at(stored, 24), (2 * (key.len() - 1) + stored.len() + 64) as u64));
+    }
+    Ok(results)
+}
+
+impl Sim {
+    /// Checks a state whose node is the first to apply `entries`.
+    pub(super) fn check_young_results(
+        &mut self,
+        view: &View,
+        entries: &[store::Entry],
+    ) -> Result<(), Violation> {
+        let is_sweep = |entry: &&store::Entry| {
+            state::request_of(entry).is_some_and(|it| matches!(it.command, Command::Sweep(_)))
+        };
+        let Some(sweep) = entries.iter().rfind(is_sweep) else { return Ok(()) };
+        self.sweeps.last_sweep = Some((sweep.id.term.0, sweep.time_ms));
+        self.sweeps.check_kept(view, LOOKUPS)
+    }
+
+    /// The leader of a settled cluster has all young results, and nothing that is overdue.
+    pub(super) fn check_swept(&mut self, leader: usize) -> Result<(), Violation> {
+        let core = self.nodes[leader].core.as_ref().expect("it leads");
+        let (snapshot, sweep) = (core.published().snapshot(), self.plan.sweep());
+        let due_ms = core.time_ms().load(Ordering::Relaxed).saturating_sub(LATE_MS);
+        let unreadable = |error| Violation(format!("the leader's database: {error}"));
+        let earliest = earliest_expiry(&snapshot).map_err(unreadable)?;
+        if earliest.is_some_and(|expiry_ms| expiry_ms < due_ms) {
+            return Err(Violation(format!("an expiry at {earliest:?} is overdue at {due_ms}")));
+        }
+        let results = stored_results(&snapshot).map_err(unreadable)?;
+        let bytes_before = |end_ms: u64| -> u64 {
+            results.iter().filter(|(time_ms, _)| *time_ms < end_ms).map(|(_, bytes)| bytes).sum()
+        };
+        let limit = sweep.idempotency_bytes + sweep.idempotency_bytes / 16;
+        let old = bytes_before(due_ms.saturating_sub(sweep.idempotency_min_ms.unwrap_or(0)));
+        if old > limit {
+            return Err(Violation(format!("old results take {old} of {limit} bytes")));
+        }
+        // The window causes no sweep, but a leader that has begun to apply it continues.
+        if let Some((term, time_ms)) = self.sweeps.last_sweep
+            && term == core.raft().term().0
+            && bytes_before(time_ms.saturating_sub(WINDOW_MS)) > 0
+        {
+            return Err(Violation(format!("the sweep at {time_ms} has left expired results")));
+        }
+        let view = View::new(snapshot);
+        self.sweeps.check_kept(&view, usize::MAX)?;
+        let is_evicted = |(_, owner, key): &&(u64, Option<Bytes>, Bytes)| {
+            view.has_outcome(owner.as_ref(), key).is_ok_and(|is_stored| !is_stored)
+        };
+        self.report.evicted_results = self.sweeps.results.iter().filter(is_evicted).count() as u64;
+        self.report.over_result_limit = u64::from(bytes_before(u64::MAX) > limit);
+        Ok(())
+    }
+}

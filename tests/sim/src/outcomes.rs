@@ -1,0 +1,73 @@
+//! How long the leader keeps the results of writes with an idempotency key.
+#![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
+
+use bytes::Bytes;
+use engine::{Answer, CoreOptions, Event};
+use state::{Applied, Idempotency, Lifetime, Request, rules};
+
+use super::scripted::{Files, Lab, put};
+
+const LIMIT: u64 = 2000;
+const MIN_MS: u64 = 8000;
+
+fn options(options: &mut CoreOptions) {
+    options.sweep.idempotency_bytes = LIMIT;
+    options.sweep.idempotency_min_ms = Some(MIN_MS);
+}
+
+/// Returns whether the write was a replay.
+fn write(lab: &mut Lab, nth: u64) -> bool {
+    let idempotency = Some(Idempotency { key: Bytes::from(nth.to_string()), fingerprint: 1 });
+    let plain = Request::decode(&put("key", "value", Lifetime::Endless)).unwrap();
+    lab.waiters += 1;
+    lab.event(1, Event::Propose(vec![(lab.waiters, Request { idempotency, ..plain }.encode())]));
+    matches!(lab.answers[&lab.waiters], Answer::Write(Ok(Applied::Replayed(_)), _))
+}
+
+fn wait(lab: &mut Lab, time_ms: u64) {
+    for _ in 0..time_ms / 25 {
+        lab.now_us += 25_000;
+        lab.go_on(&[1], 1);
+    }
+}
+
+/// A single node whose clock runs, and whose results take several times their limit.
+fn flooded(mut lab: Lab) -> Lab {
+    wait(&mut lab, 4000);
+    assert!(!(0..50).any(|nth| write(&mut lab, nth)));
+    lab
+}
+
+fn bytes(lab: &Lab) -> u64 {
+    lab.nodes[&1].core.db().state().session_bytes
+}
+
+#[test]
+fn young_results_are_kept_and_cause_no_sweeps() {
+    let mut lab = flooded(Lab::settled_with(1, |_| Files::Lazy, 1, options));
+    let last = lab.raft(1).last();
+    wait(&mut lab, MIN_MS - 500);
+    assert_eq!(lab.raft(1).last(), last, "no sweep was proposed");
+    assert!(write(&mut lab, 0) && bytes(&lab) > 3 * LIMIT);
+    wait(&mut lab, 1000);
+    assert!(bytes(&lab) <= LIMIT);
+    assert!(write(&mut lab, 49) && !write(&mut lab, 0));
+}
+
+#[test]
+fn a_full_disk_shortens_the_time_for_which_results_are_kept() {
+    let mut lab = flooded(Lab::settled_with(1, |_| Files::Lazy, 1, options));
+    lab.nodes.get_mut(&1).unwrap().core.set_full(true);
+    wait(&mut lab, MIN_MS / 16 - 100);
+    assert!(bytes(&lab) > 3 * LIMIT);
+    wait(&mut lab, 200);
+    assert!(bytes(&lab) <= LIMIT);
+}
+
+#[test]
+fn older_feature_versions_evict_results_of_any_age() {
+    let mut lab =
+        flooded(Lab::tuned(1, |_| Files::Lazy, |_| rules::YOUNG_OUTCOMES.prev(), options));
+    wait(&mut lab, 100);
+    assert!(bytes(&lab) <= LIMIT);
+}
