@@ -782,6 +782,7 @@ impl Sim {
         self.check_indexes()?;
         self.check_no_revoked_write()?;
         self.settle_archive()?;
+        self.outlast_results()?;
         let verdict = self.history.check();
         if !verdict.is_ok() {
             return Err(Violation(verdict.to_string()));

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use engine::{Answer, CoreOptions, Event};
-use state::{Applied, Idempotency, Lifetime, Request, rules};
+use raft::types::Rules;
+use state::rules::YOUNG_OUTCOMES;
+use state::{Applied, Idempotency, Lifetime, RULES, Request};
 
 use super::scripted::{Files, Lab, put};
 
@@ -32,7 +34,8 @@ fn wait(lab: &mut Lab, time_ms: u64) {
 }
 
 /// A single node whose clock runs, and whose results take several times their limit.
-fn flooded(mut lab: Lab) -> Lab {
+fn flooded(rules: Rules) -> Lab {
+    let mut lab = Lab::tuned(1, |_| Files::Lazy, |_| rules, options);
     wait(&mut lab, 4000);
     assert!(!(0..50).any(|nth| write(&mut lab, nth)));
     lab
@@ -44,7 +47,7 @@ fn bytes(lab: &Lab) -> u64 {
 
 #[test]
 fn young_results_are_kept_and_cause_no_sweeps() {
-    let mut lab = flooded(Lab::settled_with(1, |_| Files::Lazy, 1, options));
+    let mut lab = flooded(RULES);
     let last = lab.raft(1).last();
     wait(&mut lab, MIN_MS - 500);
     assert_eq!(lab.raft(1).last(), last, "no sweep was proposed");
@@ -56,7 +59,7 @@ fn young_results_are_kept_and_cause_no_sweeps() {
 
 #[test]
 fn a_full_disk_shortens_the_time_for_which_results_are_kept() {
-    let mut lab = flooded(Lab::settled_with(1, |_| Files::Lazy, 1, options));
+    let mut lab = flooded(RULES);
     lab.nodes.get_mut(&1).unwrap().core.set_full(true);
     wait(&mut lab, MIN_MS / 16 - 100);
     assert!(bytes(&lab) > 3 * LIMIT);
@@ -66,8 +69,7 @@ fn a_full_disk_shortens_the_time_for_which_results_are_kept() {
 
 #[test]
 fn older_feature_versions_evict_results_of_any_age() {
-    let mut lab =
-        flooded(Lab::tuned(1, |_| Files::Lazy, |_| rules::YOUNG_OUTCOMES.prev(), options));
+    let mut lab = flooded(YOUNG_OUTCOMES.prev());
     wait(&mut lab, 100);
     assert!(bytes(&lab) <= LIMIT);
 }

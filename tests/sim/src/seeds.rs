@@ -229,6 +229,7 @@ const BUGS: &[&str] = &[
     "unlisted_address_kept",
     "view_with_old_accounts",
     "vote_in_amnesia",
+    "young_results_evicted",
 ];
 
 /// A short plan with an archive, and with only the kinds of trouble that `select` turns on.
@@ -285,6 +286,7 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             (plan.faults.loss, plan.faults.delay_us, plan.clients) = (100, 60_000, 8);
         }
         "unknown_write_retried" => (plan.named, plan.faults.loss) = (false, 100),
+        "young_results_evicted" => (plan.named, plan.upgrades) = (true, false),
         "rules_from_local_state" => (plan.members, plan.wipes) = (true, true),
         // Few other faults, so that rotations and enrollments make progress.
         "ca_key_lost_for_good"

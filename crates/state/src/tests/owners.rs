@@ -96,6 +96,7 @@ fn a_team_notices_nothing_of_another() {
             (shared.time_ms, alone.time_ms) = (time_ms, time_ms);
             if rng.below(10) == 0 {
                 let sweep = Sweep {
+                    idempotency_min_ms: None,
                     expire: true,
                     young: None,
                     history_events: u64::MAX,

@@ -103,6 +103,28 @@ impl Sim {
         self.sweeps.check_kept(view, LOOKUPS)
     }
 
+    /// Lets a settled cluster run until its results are old, which few runs reach otherwise.
+    pub(super) fn outlast_results(&mut self) -> Result<(), Violation> {
+        let Plan { named, upgrades, managed, archive, .. } = &self.plan;
+        if !named || *upgrades || *managed || archive.is_some() {
+            return Ok(());
+        }
+        self.run_until(self.now + 1000 * KEPT_MS)?;
+        let mut verdict = Ok(());
+        // A round of sweeps may be in progress.
+        for _ in 0..100 {
+            verdict = match self.leader() {
+                Some(leader) => self.check_swept(leader),
+                None => Err(Violation("a settled cluster has lost its leader".into())),
+            };
+            if verdict.is_ok() {
+                break;
+            }
+            self.run_until(self.now + 50_000)?;
+        }
+        verdict
+    }
+
     /// The leader of a settled cluster has all young results, and nothing that is overdue.
     pub(super) fn check_swept(&mut self, leader: usize) -> Result<(), Violation> {
         let core = self.nodes[leader].core.as_ref().expect("it leads");
@@ -135,7 +157,7 @@ impl Sim {
             view.has_outcome(owner.as_ref(), key).is_ok_and(|is_stored| !is_stored)
         };
         self.report.evicted_results = self.sweeps.results.iter().filter(is_evicted).count() as u64;
-        self.report.over_result_limit = u64::from(bytes_before(u64::MAX) > limit);
+        self.report.over_result_limit |= u64::from(bytes_before(u64::MAX) > limit);
         Ok(())
     }
 }

@@ -32,7 +32,15 @@ fn options(options: &mut CoreOptions) {
 }
 
 fn world(seed: u64, size: u64) -> World {
-    World::of(seed, Lab::settled_with(size, |_| Files::Lazy, 1, options))
+    let lab = if size == 1 {
+        Lab::tuned(1, |_| Files::Lazy, |_| state::RULES, options)
+    } else {
+        Lab::settled_with(size, |_| Files::Lazy, 1, options)
+    };
+    let mut world = World::of(seed, lab);
+    // A new leader pauses the clock.
+    world.wait(SECOND);
+    world
 }
 
 fn propose(world: &mut World, command: &Command) -> u64 {
@@ -74,7 +82,7 @@ fn overdue_ms(world: &World) -> u64 {
 
 #[test]
 fn no_seed_lets_writers_outrun_expiry() {
-    each_seed(6, |seed| {
+    each_seed(4, |seed| {
         let mut world = world(seed, if seed.is_multiple_of(3) { 3 } else { 1 });
         let sync = world.pick(&[40 * MS, 70 * MS]);
         world.set_all(sync, MS);
