@@ -86,8 +86,8 @@ fn sweeps_keep_young_outcomes_bound_the_others_and_are_never_idle() {
 fn only_new_values_of_large_owners_are_rejected_and_only_beyond_both_limits() {
     let mut machine = Machine::with_rules(YOUNG_OUTCOMES.prev());
     write(&mut machine, None, 0..50);
-    write(&mut machine, Some("red"), 0..40);
-    write(&mut machine, Some("blue"), 0..2);
+    write(&mut machine, Some("red"), 100..140);
+    write(&mut machine, Some("blue"), 200..202);
     let all = machine.db.state().session_bytes;
     let excess = |view: &View, request: &Request, bytes, quota| {
         view.excess_outcomes(request, bytes, quota).unwrap().map(|it| it.wait_ms)
