@@ -42,3 +42,8 @@ impl Limits {
         count_keys: 16_384,
     };
 }
+
+/// The size beyond which `limit` causes a sweep.
+pub(super) fn slack(limit: u64) -> u64 {
+    limit.saturating_add(limit / 16)
+}

@@ -11,7 +11,7 @@ use super::deletions::Deletions;
 use super::digest::digest;
 use super::history::{self, Before, EventId, Kind};
 use super::idempotency::retention;
-use super::limits::Limits;
+use super::limits::{Limits, slack};
 use super::state::State;
 use super::view::View;
 use super::{expiry, quotas, rules};
@@ -197,9 +197,4 @@ pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, S
         return Ok(true);
     }
     Ok(sweep.expire && expiry::first_due(snapshot, 0, now_ms)?.is_some())
-}
-
-/// The size beyond which `limit` causes a sweep.
-pub(super) fn slack(limit: u64) -> u64 {
-    limit.saturating_add(limit / 16)
 }

@@ -13,9 +13,9 @@ use std::ops::Bound::Included;
 
 use super::{SHARED, USAGE, number, order_prefix, outcome_key, owner_of, weight};
 use crate::command::{Request, Sweep};
+use crate::limits::slack;
 use crate::rules;
 use crate::state::State;
-use crate::sweep::slack;
 use crate::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds};
 use crate::view::View;
 use store::{Snapshot, StoreError, Tree};
