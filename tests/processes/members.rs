@@ -372,6 +372,23 @@ fn what_would_harm_the_cluster_is_refused_with_the_reason() {
     assert_eq!(removed.status, 200, "{}", removed.text());
 }
 
+/// `join` repeats its request only after a temporary error.
+#[test]
+fn a_late_join_request_gets_a_temporary_error_while_the_learner_responds() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start(3, "");
+    let (leader, _) = cluster.leader_after(0);
+    let mut learner = bare(4, dir.path(), &["--join", &url(&cluster.nodes[leader])]);
+    learner.env.push(("MMAPD_CLUSTER__LEARNER".into(), "true".into()));
+    learner.start();
+    let late = json!({"id": 4, "url": url(&learner), "incarnation": "0000000000000001"});
+    for node in &cluster.nodes {
+        let reply = ask(&mut node.client(), "POST", "/v1/cluster/members", &late);
+        assert_eq!(reply.status, 503, "{}", reply.text());
+        assert!(reply.text().contains("learner 4 still responds"), "{}", reply.text());
+    }
+}
+
 /// Killed at any moment of its first start, a node that joins belongs to the cluster in the
 /// end, and never makes one of its own.
 #[test]

@@ -126,3 +126,32 @@ fn a_leader_whose_link_drops_large_packets_is_replaced() {
     net.heal();
     wait("it serves again", || (stuck.client().read("large").ok()?.status == 200).then_some(()));
 }
+
+#[test]
+fn a_voter_is_not_removed_if_writes_would_then_depend_on_a_hung_disk() {
+    no_pauses();
+    let cluster = start_on_model_disks();
+    let (first, _) = cluster.leader_after(0);
+    let [leader, hung, other] = [0, 1, 2].map(|next| &cluster.nodes[(first + next) % 3]);
+    wait("a write", || try_put(hung).then_some(()));
+    cluster.settle();
+    fs::write(hung.dir.join("hung"), "").unwrap();
+    let series = format!("mmapd_raft_peer_stalled_seconds{{peer=\"{}\"}}", hung.id);
+    wait("the stall has lasted", || {
+        try_put(leader);
+        (metric(leader.addr, &series)? > 0.0).then_some(())
+    });
+    let remove = |node: &Node, query: &str| {
+        let path = format!("/v1/cluster/members/{}{query}", node.id);
+        leader.client().ask("DELETE", &path, &[], &[]).unwrap()
+    };
+    // On a slow machine, the request may time out, or name a node that is only late.
+    wait("a rejection that names the hung node", || {
+        let reply = remove(other, "?timeout=1s");
+        assert_ne!(reply.status, 200, "{}", reply.text());
+        let is_named = reply.text().contains(&format!("node {} stored no entry", hung.id));
+        (reply.status == 422 && is_named).then_some(())
+    });
+    assert_eq!(remove(hung, "").status, 200);
+    wait("a write", || try_put(other).then_some(()));
+}

@@ -64,6 +64,16 @@ pub enum MembershipError {
     /// A transient condition, such as another change in progress.
     #[error("{0}")]
     Busy(&'static str),
+    /// A node cannot join now, but should ask again.
+    #[error("{0}")]
+    NotYet(String),
+    /// The change depends on this member, which responds but may have a hung disk.
+    #[error(
+        "node {} stored no entry in time, and writes would depend on it: check its disk, or \
+         allow a longer timeout if that is only slow",
+        .0.0
+    )]
+    NoEvidence(NodeId),
     #[error("{0} is not a member")]
     NoSuchMember(NodeId),
     /// The request contradicts the membership.
@@ -94,6 +104,7 @@ impl From<ChangeRefusal> for MembershipError {
             ChangeRefusal::Pending => Self::Busy("another change is in progress"),
             ChangeRefusal::NotReady => Self::Busy("the leader has only just been elected"),
             ChangeRefusal::Unchanged => Self::Unchanged,
+            ChangeRefusal::NoEvidence(id) => Self::NoEvidence(id),
             ChangeRefusal::Impossible(why) => Self::Refused(why.to_owned()),
             ChangeRefusal::Behind(id) => Self::Refused(format!(
                 "node {} is lagging or unreachable: add it as a learner and wait until its \
@@ -101,8 +112,8 @@ impl From<ChangeRefusal> for MembershipError {
                 id.0
             )),
             ChangeRefusal::NoQuorum { answering, voters } => Self::Refused(format!(
-                "of the {voters} resulting voters, only {answering} are reachable and follow \
-                 the leader: without a quorum no write could succeed"
+                "of the {voters} resulting voters, only {answering} are reachable: without a \
+                 quorum no write could succeed"
             )),
         }
     }
@@ -124,14 +135,28 @@ impl MemberChange {
         }
     }
 
-    /// The configuration that this change results in.
+    /// The configuration that this change results in. `responds` tells whether the leader has heard
+    /// a member's recorded incarnation within an election timeout.
     ///
     /// # Errors
     /// If the change does not fit the current members.
-    pub fn target(&self, current: &Membership) -> Result<Membership, MembershipError> {
+    pub fn target(
+        &self,
+        current: &Membership,
+        responds: impl Fn(NodeId) -> bool,
+    ) -> Result<Membership, MembershipError> {
         let mut target = Membership { auto_leave: false, ..current.clone() };
         match self {
             Self::Add { id, url, incarnation, promote } => {
+                let is_other = incarnation.is_some_and(|new| !current.knows(*id, new));
+                // The request may be a late one, of a process that ran before this learner.
+                if is_other && !current.is_voter(*id) && responds(*id) {
+                    return Err(MembershipError::NotYet(format!(
+                        "learner {} still responds, with another data directory: stop it, or give \
+                         the new node another node.id",
+                        id.0
+                    )));
+                }
                 add(&mut target, *id, url, *incarnation, *promote)?;
             }
             Self::Set { id, voter, url } => {

@@ -39,8 +39,9 @@ pub enum Event<W> {
     Displaced(Option<PathBuf>),
     /// Clients propose these commands, in this order.
     Propose(Vec<(W, Bytes)>),
-    /// An operator asks for a change of the membership. The text is the author of its event.
-    ChangeMembers(W, MemberChange, String),
+    /// An operator asks for a change of the membership. The text is the author of its event. The
+    /// change waits at most this long for evidence that the members store entries.
+    ChangeMembers(W, MemberChange, String, Duration),
     /// Clients ask for linearizable reads.
     Read(Vec<W>),
     /// Clients ask for reads that the leader's lease may answer.

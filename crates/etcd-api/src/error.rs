@@ -133,7 +133,11 @@ impl Status {
             E::Overloaded | E::TooManyWatches | E::TooManyBytes { .. } => TOO_MANY_REQUESTS,
             E::NoLeader(_) | E::AccountsBehind | E::NoCluster(_) => NO_LEADER,
             E::Draining(_) | E::KeyPending(_) => STOPPED,
-            E::OutcomeUnknown(_) | E::OutOfTime | E::Postponed | E::NotTransferred(_) => TIMED_OUT,
+            E::OutcomeUnknown(_)
+            | E::OutOfTime
+            | E::Postponed
+            | E::NotTransferred(_)
+            | E::NotAdded(_) => TIMED_OUT,
             E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
             E::OverQuota(_) => own(Code::ResourceExhausted),
             E::Damaged(_) => CORRUPT,

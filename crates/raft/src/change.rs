@@ -9,7 +9,8 @@
 //! Only one change runs at a time, and none before the leader has committed an entry of its own
 //! term. Without that barrier two leaders could each change half of the cluster (Ongaro's
 //! correction of 2015). The leader also rejects a change that would leave no reachable quorum, and
-//! a new voter that is far behind, because it would delay every commit.
+//! a new voter that is far behind, because it would delay every commit. Each new voter, and a quorum
+//! of the resulting voters, must show that they store entries: see `evidence`.
 //!
 //! Two voters are less available than one, because the cluster stops if either fails. A
 //! single-voter cluster therefore postpones promoting a second member until it can promote a third
@@ -32,7 +33,7 @@ const LEAVING_TIMEOUTS: u32 = 4;
 /// Why a learner's promotion is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitsFor {
-    /// The learner has not caught up.
+    /// The learner has not caught up, or stores no entries.
     Log,
     /// A single-voter cluster postpones promotion until a third member joins.
     ThirdMember,
@@ -47,13 +48,14 @@ pub(super) struct Leaving {
 }
 
 impl Raft {
-    pub(super) fn reconfigure(&mut self, target: &Membership, out: &mut Effects) {
-        out.reconfigured = Some(self.change_to(target, out));
+    pub(super) fn reconfigure(&mut self, target: &Membership, waited: u32, out: &mut Effects) {
+        out.reconfigured = Some(self.change_to(target, waited, out));
     }
 
     fn change_to(
         &mut self,
         target: &Membership,
+        waited: u32,
         out: &mut Effects,
     ) -> Result<LogId, ChangeRefusal> {
         self.may_change()?;
@@ -67,16 +69,14 @@ impl Raft {
                 return Err(ChangeRefusal::Behind(*id));
             }
         }
-        let answering = target.voters.iter().filter(|id| self.is_answering(**id)).count();
+        let answering = target.voters.iter().filter(|id| self.is_heard(**id)).count();
         let (needed, voters) = (target.voters.len() / 2 + 1, target.voters.len());
-        let Role::Leader(leader) = &self.role else { return Err(ChangeRefusal::NotReady) };
-        if answering < needed && leader.age < self.config.election_ticks {
-            return Err(ChangeRefusal::NotReady); // the voters had no time to answer
-        }
         if answering < needed {
             return Err(ChangeRefusal::NoQuorum { answering, voters });
         }
-        Ok(self.append_config(step_towards(current, target), out))
+        let first = step_towards(current, target);
+        self.require_evidence(&first, waited, out)?;
+        Ok(self.append_config(first, out))
     }
 
     /// Checks that this node is the leader and that no operation in progress blocks a change.
@@ -115,10 +115,13 @@ impl Raft {
         if !current.promote.contains(&id) {
             return None;
         }
-        if self.is_leader() && !self.is_caught_up(id) {
-            return Some(WaitsFor::Log);
-        }
         let lacks_third = current.voters.len() == 1 && current.promote.len() == 1;
+        if let Role::Leader(leader) = &self.role {
+            let lacks_evidence = !lacks_third && !self.stores_entries(id, leader.promotion_ticks);
+            if !self.is_caught_up(id) || lacks_evidence {
+                return Some(WaitsFor::Log);
+            }
+        }
         lacks_third.then_some(WaitsFor::ThirdMember)
     }
 
@@ -126,16 +129,6 @@ impl Raft {
     #[must_use]
     pub fn election_ticks(&self) -> u32 {
         self.config.election_ticks
-    }
-
-    /// Whether node `id` follows this leader and has responded within an election timeout.
-    fn is_answering(&self, id: NodeId) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        id == self.config.id
-            || leader.progress.get(&id).is_some_and(|progress| {
-                progress.matched >= leader.first
-                    && progress.silent_ticks < self.config.election_ticks
-            })
     }
 
     fn append_config(&mut self, config: Membership, out: &mut Effects) -> LogId {
@@ -224,23 +217,33 @@ impl Raft {
             }
             keep
         });
-        if self.may_change().is_err() {
-            return;
+        let waited = leader.promotion_ticks;
+        // If the change is rejected, the next tick retries it.
+        let outcome = self.next_promotion(waited).map(|it| self.change_to(&it, waited, out));
+        if let Role::Leader(leader) = &mut self.role {
+            let is_waiting = matches!(outcome, Some(Err(ChangeRefusal::NoEvidence(_))));
+            leader.promotion_ticks = if is_waiting { waited.saturating_add(1) } else { 0 };
         }
+    }
+
+    /// The configuration in which the next learners vote, if enough of them have caught up.
+    fn next_promotion(&self, waited: u32) -> Option<Membership> {
         let current = self.members.current();
         let together = if current.voters.len() == 1 { 2 } else { 1 };
         let ready = current.promote.iter().copied().filter(|id| self.is_caught_up(*id));
-        let next: Vec<NodeId> = ready.take(together).collect();
+        let mut next: Vec<NodeId> = ready.collect();
         if next.len() < together {
-            return;
+            return None;
         }
+        // A learner with a hung disk must not keep the others waiting.
+        next.sort_by_key(|id| (!self.stores_entries(*id, waited), !self.has_stored_all(*id)));
+        next.truncate(together);
         let mut target = current.clone();
         target.promote.retain(|id| !next.contains(id));
         target.learners.retain(|id| !next.contains(id));
         target.voters.extend(next);
         target.voters.sort_unstable();
-        // If the change is rejected, the next tick retries it.
-        let _refused = self.change_to(&target, out);
+        Some(target)
     }
 }
 

@@ -157,6 +157,12 @@ impl Raft {
         }
     }
 
+    /// Whether this node's log allows a vote for a candidate with this last entry. Pre-votes have the
+    /// same condition, or a candidate that cannot win would raise the term with each attempt.
+    fn may_vote_for(&self, candidate: LogId) -> bool {
+        self.installing.is_none() && self.is_up_to_date(candidate)
+    }
+
     fn is_up_to_date(&self, candidate: LogId) -> bool {
         if self.is_newcomer() {
             return false;
@@ -284,7 +290,7 @@ impl Raft {
             return;
         }
         let has_leader = self.hears_leader() || self.grants_lease();
-        let granted = term > self.hard.term && !has_leader && self.is_up_to_date(last);
+        let granted = term > self.hard.term && !has_leader && self.may_vote_for(last);
         let term = if granted { term } else { self.hard.term };
         self.send_in(from, term, Message::PreVoteReply { granted });
         if !has_leader && self.blocks_election(last) && self.is_fit_to_campaign() {
@@ -347,8 +353,7 @@ impl Raft {
             None => self.leader().is_none(),
         };
         let is_bound = self.grants_lease() && !transfer;
-        let is_installing = self.installing.is_some();
-        let granted = is_free && !is_bound && !is_installing && self.is_up_to_date(last);
+        let granted = is_free && !is_bound && self.may_vote_for(last);
         if granted {
             self.hard.vote = Some(from);
             self.elapsed = 0;

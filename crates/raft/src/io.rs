@@ -7,7 +7,10 @@
 //!    write began. A later write may have replaced some of these entries since, even more than
 //!    once, and the sync says nothing about the new ones.
 //! 2. *Which messages may be sent?* A vote or an acknowledgement promises that its sender remembers
-//!    it after a crash. So it waits here until its write is durable.
+//!    it after a crash. So it waits here until its write is durable. Of the messages of one kind
+//!    that wait for the same write, each node gets only one, so a stalled disk costs no memory.
+
+use std::mem::discriminant;
 
 use super::message::{Envelope, IoToken, Message};
 use super::types::Index;
@@ -36,6 +39,8 @@ pub(super) struct PendingWrites {
     /// The first entry whose bytes are damaged.
     damaged: Option<Index>,
     ticks: u64,
+    /// The tick in which a write last extended the durable log.
+    stored_at: u64,
     waiting: Vec<(IoToken, Envelope)>,
 }
 
@@ -50,6 +55,7 @@ impl PendingWrites {
             durable,
             damaged: None,
             ticks: 0,
+            stored_at: 0,
             waiting: Vec::new(),
         }
     }
@@ -73,6 +79,11 @@ impl PendingWrites {
     pub(super) fn oldest_age(&self) -> u32 {
         let age = self.pending.first().map_or(0, |oldest| self.ticks - oldest.since);
         u32::try_from(age).unwrap_or(u32::MAX)
+    }
+
+    /// Ticks since the disk last confirmed a new entry.
+    pub(super) fn ticks_since_stored(&self) -> u32 {
+        u32::try_from(self.ticks - self.stored_at).unwrap_or(u32::MAX)
     }
 
     /// The last entry of the log after the oldest write, if a write is in progress.
@@ -114,7 +125,9 @@ impl PendingWrites {
                 Some(first) => newest.last.min(first.prev()),
                 None => newest.last,
             };
-            self.durable = self.durable.max(safe);
+            if safe > self.durable {
+                (self.durable, self.stored_at) = (safe, self.ticks);
+            }
         }
         self.pending.drain(..done);
         self.confirmed = self.confirmed.max(token);
@@ -152,8 +165,27 @@ impl PendingWrites {
         if needs <= self.confirmed {
             release(envelope, out);
         } else {
-            self.waiting.push((needs, envelope));
+            self.hold_back(needs, envelope);
         }
+    }
+
+    /// Keeps `envelope` until the write `needs` is durable, in place of an earlier message of its kind.
+    /// A message that waits for an earlier write stays, or a busy follower would never acknowledge.
+    fn hold_back(&mut self, needs: IoToken, mut envelope: Envelope) {
+        let kind = (needs, envelope.to, discriminant(&envelope.message));
+        let is_same =
+            |(needs, it): &(_, Envelope)| (*needs, it.to, discriminant(&it.message)) == kind;
+        if let Some(at) = self.waiting.iter().rposition(is_same) {
+            let (_, earlier) = self.waiting.remove(at);
+            // The response to a stale append acknowledges less. The term is the same, because a new
+            // term is a new write.
+            if let Message::Accepted { matched: before, .. } = earlier.message
+                && let Message::Accepted { matched, .. } = &mut envelope.message
+            {
+                *matched = before.max(*matched);
+            }
+        }
+        self.waiting.push((needs, envelope));
     }
 
     /// Records that a snapshot up to `last` is durable, and whether the log was dropped for it.
@@ -191,6 +223,7 @@ fn release(envelope: Envelope, out: &mut Vec<Envelope>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{NodeId, Term};
 
     /// Scenario 119: index 5 is written, replaced and replaced again while the
     /// first sync still runs.
@@ -220,6 +253,26 @@ mod tests {
         writes.install(Index(5), true);
         writes.confirm(vote, &mut Vec::new());
         assert_eq!(writes.durable(), Index(5), "the log ends there");
+    }
+
+    #[test]
+    fn a_reply_replaces_only_one_that_waits_for_the_same_write() {
+        let accepted = |matched, read_seq| {
+            let message = Message::Accepted { matched: Index(matched), read_seq };
+            Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), message }
+        };
+        let (mut writes, mut out) = (PendingWrites::new(Index(4)), Vec::new());
+        let first = writes.submit(false, Some(Index(5)), Index(5));
+        writes.send_when_durable(accepted(5, 1), &mut out);
+        let second = writes.submit(false, Some(Index(6)), Index(7));
+        for (matched, read_seq) in [(7, 2), (7, 3), (6, 4)] {
+            writes.send_when_durable(accepted(matched, read_seq), &mut out);
+        }
+        assert_eq!(writes.waiting.len(), 2);
+        writes.confirm(first, &mut out);
+        assert_eq!(std::mem::take(&mut out), [accepted(5, 1)]);
+        writes.confirm(second, &mut out);
+        assert_eq!(out, [accepted(7, 4)]);
     }
 
     #[test]

@@ -40,7 +40,7 @@
 //! | `liveness` | can this node, or its leader, still do its work? |
 //! | `replication`, [`progress`] | which node has which entry, and what is committed? |
 //! | [`quorum`], `members` | which nodes decide? |
-//! | `change` | how are members added and removed? |
+//! | `change`, `evidence` | how are members added and removed, and which of them count for that? |
 //! | `reads`, `lease` | may the node answer this read? |
 //! | `transfer`, `snapshot` | how does leadership, or a whole state, move to another node? |
 //!
@@ -100,6 +100,7 @@ mod change;
 pub use change::WaitsFor;
 pub mod config;
 mod election;
+mod evidence;
 mod io;
 mod lease;
 mod liveness;
@@ -286,7 +287,7 @@ impl Raft {
             Input::Tick => self.tick(out),
             Input::Receive(envelope) => self.receive(envelope, out),
             Input::Propose { sizes } => self.propose(&sizes, out),
-            Input::Reconfigure { target } => self.reconfigure(&target, out),
+            Input::Reconfigure { target, waited } => self.reconfigure(&target, waited, out),
             Input::Read { token } => self.read(token, out),
             Input::LeaseRead { token } => self.lease_read(token, out),
             Input::Clock { now } => self.clock = self.clock.max(now),

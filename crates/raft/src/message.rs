@@ -158,6 +158,8 @@ pub enum Input {
     Reconfigure {
         /// The target configuration, with sorted lists. `outgoing` and `learners_next` are empty.
         target: Membership,
+        /// Ticks since the driver first submitted this request: see [`ChangeRefusal::NoEvidence`].
+        waited: u32,
     },
     /// A client requests a linearizable read. The result is in [`Effects::reads`].
     Read {
@@ -286,8 +288,10 @@ pub struct Append {
 /// The source of the payloads of an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendSource {
-    /// One empty entry of kind `Noop`.
+    /// A leader's first entry, which is empty and of kind `Noop`.
     Noop,
+    /// An entry of the same kind in the middle of a term: see [`ChangeRefusal::NoEvidence`].
+    Evidence,
     /// One configuration: [`super::Raft::membership_at`] this index.
     Config,
     /// The payloads of the current [`Input::Propose`].
@@ -352,6 +356,9 @@ pub enum ChangeRefusal {
         /// The number of voters in the target configuration.
         voters: usize,
     },
+    /// The change depends on this member, which has not stored an entry since the request. It has one
+    /// to store now, so the driver should repeat the request.
+    NoEvidence(NodeId),
 }
 
 /// The result of an [`Input::Read`].

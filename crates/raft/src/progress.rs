@@ -47,6 +47,8 @@ pub struct Progress {
     pub(super) is_repeated: bool,
     /// Ticks since the follower's last message.
     pub silent_ticks: u32,
+    /// Ticks since `matched` last grew.
+    pub(super) ticks_since_stored: u32,
     /// Whether it has responded in this term. A new leader counts silent ticks from its election, so
     /// a dead follower seems as recent as a live one.
     pub(super) has_responded: bool,
@@ -68,6 +70,7 @@ impl Progress {
             probed: None,
             is_repeated: false,
             silent_ticks: 0,
+            ticks_since_stored: 0,
             has_responded: false,
             read_seq: 0,
             sent_commit: Index(0),
@@ -118,6 +121,9 @@ impl Progress {
 
     /// Records that the follower has the log up to `matched`. The leader's log begins after `base`.
     pub(super) fn accepted(&mut self, matched: Index, base: Index) {
+        if matched > self.matched {
+            self.ticks_since_stored = 0;
+        }
         self.matched = self.matched.max(matched);
         let caught = self.matched;
         let is_probe_answer = matched.next() >= self.next;

@@ -141,6 +141,16 @@ impl Raft {
         self.confirm_round(out);
     }
 
+    /// Rejects the waiting reads once per election timeout while this leader cannot commit its first
+    /// entry. They would otherwise pile up for as long as the disks stall.
+    pub(super) fn tick_rounds(&mut self, out: &mut Effects) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if self.commit < leader.first && leader.age.is_multiple_of(self.config.election_ticks) {
+            let waiting = std::mem::take(&mut leader.rounds.waiting);
+            self.refuse_rounds(Rounds { waiting, ..Rounds::default() }, self.leader(), out);
+        }
+    }
+
     /// Opens a round without reads. It renews the lease, and proves that a quorum is reachable.
     pub(super) fn open_heartbeat_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
@@ -179,7 +189,7 @@ impl Raft {
         }
     }
 
-    /// Rejects all waiting reads, because this node no longer leads.
+    /// Rejects the reads of `rounds`, which this node cannot confirm.
     pub(super) fn refuse_rounds(
         &mut self,
         rounds: Rounds,

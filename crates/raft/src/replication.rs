@@ -37,6 +37,8 @@ pub(super) struct Leader {
     pub(super) unfit_heirs: BTreeSet<NodeId>,
     /// Removed nodes that have not been notified yet. They are still in `progress`.
     pub(super) leaving: BTreeMap<NodeId, Leaving>,
+    /// Ticks for which the next promotion has waited for evidence.
+    pub(super) promotion_ticks: u32,
     heartbeat_elapsed: u32,
     /// Ticks since the election.
     pub(super) age: u32,
@@ -102,6 +104,7 @@ impl Raft {
             transfer: None,
             unfit_heirs: BTreeSet::new(),
             leaving: BTreeMap::new(),
+            promotion_ticks: 0,
             heartbeat_elapsed: 0,
             age: 0,
             first_check: timeout.saturating_add(grace),
@@ -224,6 +227,7 @@ impl Raft {
         let mut targets = Vec::new();
         for (&id, progress) in &mut leader.progress {
             progress.silent_ticks = progress.silent_ticks.saturating_add(1);
+            progress.ticks_since_stored = progress.ticks_since_stored.saturating_add(1);
             if is_due || !progress.knows_commit(self.commit) {
                 targets.push(id);
             }
@@ -242,6 +246,7 @@ impl Raft {
         for to in targets {
             self.send_heartbeat(to);
         }
+        self.tick_rounds(out);
         self.tick_transfer();
         self.pass_log_on(out);
         self.tick_members(out);

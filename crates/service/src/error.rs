@@ -119,6 +119,8 @@ pub enum ApiError {
     NoCluster(String),
     /// The leadership did not move in time.
     NotTransferred(String),
+    /// The leader cannot add a member yet. Unlike `Draining`, no other node would do better.
+    NotAdded(String),
     /// This node is shutting down, or not ready.
     Draining(String),
     /// A write was proposed, but not confirmed in time.
@@ -195,7 +197,7 @@ impl ApiError {
             | Self::TooManyWatches
             | Self::TooManyBytes { .. }
             | Self::KeyPending(_) => "overloaded",
-            Self::OutOfTime | Self::Postponed => "out-of-time",
+            Self::OutOfTime | Self::Postponed | Self::NotAdded(_) => "out-of-time",
             Self::NoLeader(_) | Self::AccountsBehind | Self::NoCluster(_) => "no-leader",
             Self::NotTransferred(_) => "not-transferred",
             Self::Draining(_) => "draining",
@@ -228,6 +230,7 @@ impl ApiError {
             | Self::Misdirected(detail)
             | Self::Unprocessable(detail)
             | Self::NotTransferred(detail)
+            | Self::NotAdded(detail)
             | Self::NoCluster(detail)
             | Self::Draining(detail)
             | Self::KeyPending(detail)
@@ -339,6 +342,7 @@ impl ApiError {
             | Self::AccountsBehind
             | Self::NoCluster(_)
             | Self::NotTransferred(_)
+            | Self::NotAdded(_)
             | Self::Draining(_)
             | Self::KeyPending(_)
             | Self::Rebuilding

@@ -179,10 +179,12 @@ impl From<MembershipError> for ApiError {
             MembershipError::NotLeader(_) => Self::NoLeader("no leader could be reached in time"),
             MembershipError::Busy(why) => Self::Conflict(why.into()),
             MembershipError::Conflict(why) => Self::Conflict(why),
+            MembershipError::NotYet(why) => Self::NotAdded(why),
             MembershipError::NoSuchMember(id) => {
                 Self::NotFound(format!("node {} is not a member", id.0))
             }
             MembershipError::Denied(_)
+            | MembershipError::NoEvidence(_)
             | MembershipError::Refused(_)
             | MembershipError::TooMany
             | MembershipError::Unchanged => Self::Unprocessable(why.to_string()),

@@ -184,6 +184,7 @@ pub fn leader_error(body: &[u8]) -> ApiError {
         "misdirected" => ApiError::Misdirected(detail),
         "overloaded" => ApiError::Overloaded,
         "not-transferred" => ApiError::NotTransferred(detail),
+        "out-of-time" => ApiError::NotAdded(detail),
         _ if retryable => ApiError::Draining(detail),
         _ => ApiError::Unprocessable(detail),
     }

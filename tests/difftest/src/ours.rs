@@ -53,7 +53,7 @@ impl Ours {
                 for at in append.first.0..=append.last.0 {
                     let offset = usize::try_from(at - append.first.0).expect("a small number");
                     entries.push(match append.source {
-                        AppendSource::Noop => own(append.term, at, 0),
+                        AppendSource::Noop | AppendSource::Evidence => own(append.term, at, 0),
                         AppendSource::Proposed => own(append.term, at, payloads[offset].payload),
                         AppendSource::Received => {
                             *payloads.iter().find(|e| e.id.index.0 == at).expect("it was received")

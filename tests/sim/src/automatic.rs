@@ -94,6 +94,8 @@ struct World {
     removed: BTreeSet<NodeId>,
     /// The incarnations that have started with an empty directory.
     incarnations: BTreeSet<u64>,
+    /// The incarnations that have asked for a place whose holder the leader did not hear.
+    unopposed: BTreeSet<u64>,
     writes: Vec<Write>,
     /// Whether machines crash while they change their directories, and volumes return.
     has_faults: bool,
@@ -135,6 +137,7 @@ impl World {
             ruling: Default::default(),
             removed: BTreeSet::new(),
             incarnations: BTreeSet::new(),
+            unopposed: BTreeSet::new(),
             writes: Vec::new(),
             has_faults: true,
             dead: Vec::new(),

@@ -1,7 +1,7 @@
 //! A node whose disk is full goes on, and lets others lead.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use engine::{Channel, Event, Refusal, Unavailable};
 use raft::message::SnapshotMeta;
@@ -213,4 +213,91 @@ fn a_failed_quarantine_leaves_a_waiting_snapshot_intact() {
             assert_eq!(lab.get(3, "color").as_deref(), Some("blue"));
         }
     }
+}
+
+/// Node 3 is cut off until it needs a snapshot. It keeps a checkpoint running if `has_checkpoint`.
+fn needs_a_snapshot(has_checkpoint: bool) -> Lab {
+    let mut lab = Lab::settled(3, |id| if id == 3 { Files::Lazy } else { Files::Tiny }, 1);
+    lab.cut(3, &[1, 2]);
+    if has_checkpoint {
+        lab.holds_checkpoints = true;
+        lab.want_checkpoint(3);
+        lab.tick(3, 1);
+        lab.holds_checkpoints = false;
+    }
+    lab.write_much(1, &[1, 2]);
+    lab
+}
+
+/// Gives node 3 the snapshot of node 1. Returns its file.
+fn receive_snapshot(lab: &mut Lab, before_arrival: impl FnOnce(&mut Lab)) -> PathBuf {
+    let pinned = lab.nodes.get_mut(&1).unwrap().core.pin_for_backup(Index(1)).unwrap();
+    let (last, membership) = (pinned.state().applied, lab.raft(1).membership().clone());
+    let arrived = lab.receive(1, 3, lab.raft(1).term(), SnapshotMeta { last, membership }, &pinned);
+    let path = arrived.path.clone();
+    before_arrival(lab);
+    lab.event(3, Event::SnapshotArrived(arrived));
+    path
+}
+
+/// Node 3 ticks for five seconds. Returns whether it still has the file.
+fn keeps(lab: &mut Lab, path: &Path) -> bool {
+    for _ in 0..200 {
+        lab.now_us += 25_000;
+        lab.tick(3, 1);
+    }
+    lab.nodes[&3].disk.exists(path).unwrap()
+}
+
+fn assert_catches_up(lab: &mut Lab) {
+    set_full(lab, 3, false);
+    lab.cut.clear();
+    lab.go_on(&ALL, 200);
+    assert_eq!(lab.nodes[&3].core.applied(), lab.nodes[&1].core.applied());
+}
+
+#[test]
+fn a_snapshot_gives_up_its_space_for_the_checkpoint_that_it_waits_for() {
+    let mut lab = needs_a_snapshot(true);
+    let path = receive_snapshot(&mut lab, |_| ());
+    assert!(keeps(&mut lab, &path), "the checkpoint does not lack space");
+    set_full(&mut lab, 3, true);
+    assert!(!keeps(&mut lab, &path), "each waits for the other");
+    lab.finish_checkpoint(3);
+    assert_catches_up(&mut lab);
+}
+
+#[test]
+fn a_snapshot_gives_up_its_space_for_the_log_write_that_it_waits_for() {
+    let mut lab = needs_a_snapshot(false);
+    let path = receive_snapshot(&mut lab, |lab| {
+        lab.nodes[&3].disk.fill(FULL);
+        // The new term is the write.
+        lab.elect(2, &[1]);
+        lab.cut.clear();
+        lab.holds_snapshots = true;
+        lab.tick(2, 4);
+        lab.deliver(&ALL);
+        assert!(lab.nodes[&3].core.waits_for_space());
+    });
+    assert!(!keeps(&mut lab, &path), "each waits for the other");
+    lab.nodes[&3].disk.end_fault();
+    lab.holds_snapshots = false;
+    assert_catches_up(&mut lab);
+}
+
+#[test]
+fn the_term_does_not_rise_while_an_installation_waits_for_space() {
+    let mut lab = needs_a_snapshot(false);
+    // A new log segment needs more, and the vote's file has its size already.
+    receive_snapshot(&mut lab, |lab| lab.nodes[&3].disk.limit(Some(10 << 10)));
+    assert!(lab.nodes[&3].core.waits_for_space());
+    let term = lab.raft(1).term();
+    lab.crash(1);
+    lab.cut.clear();
+    lab.go_on(&[2, 3], 400);
+    assert_eq!(lab.raft(2).term(), term);
+    lab.nodes[&3].disk.limit(None);
+    lab.go_on(&[2, 3], 200);
+    assert!(lab.leads(2) || lab.leads(3), "{:?}\n{:?}", lab.raft(2), lab.raft(3));
 }

@@ -1,6 +1,6 @@
-//! When a learner's pending promotion raises an alarm.
+//! When a learner's pending promotion raises an alarm, and when another process may take its place.
 
-use engine::{Alarm, Event, MemberChange};
+use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
 use raft::types::NodeId;
 
 use super::scripted::{Files, Lab, url};
@@ -78,4 +78,42 @@ fn a_second_member_may_wait_five_minutes_for_the_third() {
     lab.start(3);
     assert_eq!(alarmed_after(&mut lab, 100), NONE);
     assert_eq!(lab.raft(1).membership().voters.len(), 3);
+}
+
+#[test]
+fn a_late_join_request_displaces_only_a_silent_learner() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    add(&mut lab, 4, false);
+    lab.start(4);
+    lab.go_on(&ALL, 40);
+    let join = |lab: &mut Lab, incarnation| {
+        let (id, url, incarnation) = (NodeId(4), url(4), Some(incarnation));
+        let waiter = lab.change(1, MemberChange::Add { id, url, incarnation, promote: false });
+        lab.go_on(&ALL, 30);
+        let Answer::Changed(outcome) = lab.answers[&waiter].clone() else { panic!("no change") };
+        (outcome, lab.raft(1).membership().incarnations[&id])
+    };
+    let (outcome, recorded) = join(&mut lab, 39);
+    assert!(matches!(outcome, Err(MembershipError::NotYet(_))), "{outcome:?}");
+    assert_eq!(recorded, 40);
+    assert_eq!(join(&mut lab, 40), (Err(MembershipError::Unchanged), 40));
+    lab.crash(4);
+    lab.go_on(&ALL, 20);
+    assert!(matches!(join(&mut lab, 41), (Ok(_), 41)));
+}
+
+#[test]
+fn a_learner_with_a_hung_disk_is_an_alarm_and_no_voter() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    add(&mut lab, 4, false);
+    lab.start(4);
+    lab.go_on(&ALL, 40);
+    lab.nodes.get_mut(&4).expect("it runs").slow = true;
+    let (id, url) = (NodeId(4), url(4));
+    lab.change(1, MemberChange::Add { id, url, incarnation: Some(40), promote: true });
+    assert_eq!(alarmed_after(&mut lab, 500), [1]);
+    assert!(!lab.raft(1).membership().is_voter(id));
+    lab.finish_sync(4);
+    assert_eq!(alarmed_after(&mut lab, 10), NONE);
+    assert!(lab.raft(1).membership().is_voter(id));
 }

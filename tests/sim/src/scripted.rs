@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use engine::{
@@ -24,6 +25,8 @@ use wire::{Address, Content, Maintenance, Packet};
 
 /// More consecutive steps than any backlog needs.
 pub(crate) const STEPS_MAX: u64 = 100_000;
+/// How long a membership change waits for evidence with the default request timeout.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(3750);
 
 /// How eagerly a node writes checkpoints and drops its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -706,7 +709,7 @@ impl Lab {
 
     pub(crate) fn change(&mut self, id: u64, change: MemberChange) -> u64 {
         self.waiters += 1;
-        self.event(id, Event::ChangeMembers(self.waiters, change, "ann".into()));
+        self.event(id, Event::ChangeMembers(self.waiters, change, "ann".into(), PATIENCE));
         self.waiters
     }
 

@@ -3,6 +3,9 @@
 //! All writes come before the database is renamed into place. So a full disk leaves both as they were,
 //! and the installation is repeated later. Only renames and removals follow. If one of them fails, or
 //! the process ends, the next start completes the installation (`open.rs`).
+//!
+//! A snapshot waits for the running checkpoint and for the log's writes. If those wait for disk space,
+//! the snapshot may have taken it, so the snapshot is deleted and its sender tries again later.
 
 use std::path::Path;
 
@@ -14,6 +17,7 @@ use raft::message::Input;
 use raft::types::{Index, LogId};
 use store::db::discard;
 use store::{Db, PendingInstall, StoreError, unless_full};
+use wire::Resource;
 
 impl<W> Core<W> {
     /// Keeps a snapshot for [`Core::install_arrived`], in place of one that Raft has not accepted.
@@ -26,12 +30,13 @@ impl<W> Core<W> {
     /// Installs a received snapshot as soon as no job is running, because log and database change
     /// together.
     pub(super) fn install_arrived(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.arrived.is_none()
-            || self.syncing
+        if self.arrived.is_none() {
+            return Ok(());
+        }
+        let must_wait = self.is_log_busy()
             || self.checkpoints.is_running()
-            || self.log.has_staged()
-            || !self.may_try(Work::Installation)
-        {
+            || !self.may_try(Work::Installation);
+        if must_wait && !self.must_give_up_space() {
             return Ok(());
         }
         if self.check_displaced() {
@@ -41,12 +46,20 @@ impl<W> Core<W> {
             return Ok(());
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
-        if self.is_installing || self.accept(&arrived, actions)? {
+        if !must_wait && (self.is_installing || self.accept(&arrived, actions)?) {
             return self.install(arrived, actions);
         }
         unless_full(discard(&*self.disk, &arrived.path))?;
         actions.answers.push((arrived.waiter, Answer::Installed(None)));
         Ok(())
+    }
+
+    /// Whether the waiting snapshot holds disk space that the work before it needs. A snapshot that
+    /// Raft has accepted cannot be given up.
+    fn must_give_up_space(&self) -> bool {
+        let log_waits = self.is_waiting(Work::Log) && self.stalled_on() == Some(Resource::Log);
+        let checkpoint_waits = self.is_disk_full() && self.is_stuck();
+        !self.is_installing && (log_waits || checkpoint_waits)
     }
 
     /// Installs an accepted snapshot, or keeps it if the disk is full.

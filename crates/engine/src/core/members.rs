@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Core;
 use crate::bootstrap::{Applicant, LeaderKnowledge};
 use crate::membership::{MemberChange, MembershipError};
-use crate::messages::{Actions, Answer};
+use crate::messages::Actions;
 use raft::message::{Input, Message};
 use raft::types::{Index, LogId, Membership, NodeId, Rules};
 use state::{View, rules};
@@ -41,17 +41,16 @@ pub(super) struct Incarnations {
     /// A member reported that this node does not belong to the cluster, and no leader has sent
     /// anything since.
     is_disowned: bool,
+    /// The tick since which the leader's own change waits for evidence: see [`Core::record_members`].
+    recording_since: Option<u64>,
 }
 
 impl<W> Core<W> {
-    /// Changes the membership if that is possible. The request is answered once the change is
-    /// applied here.
-    pub(super) fn change_members(
+    /// The configuration that a change asks for, with the incarnations and addresses known by now.
+    pub(super) fn target_of(
         &mut self,
-        waiter: W,
         change: &MemberChange,
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Membership, MembershipError> {
         if let MemberChange::Add { id, incarnation: None, .. } = change {
             self.incarnations.latest.remove(id); // the next incarnation that answers is the new one
         }
@@ -66,23 +65,10 @@ impl<W> Core<W> {
         if current.members().contains(&self.us.node) {
             current.incarnations.entry(self.us.node).or_insert(self.us.incarnation);
         }
-        let judged = if let MemberChange::Admit(applicant) = change {
-            self.judge(applicant, &current)
-        } else {
-            Ok(())
-        };
-        let refused = match judged.and_then(|()| change.target(&current)) {
-            Ok(target) => match self.reconfigure(target, actions)? {
-                Ok(first) => {
-                    self.wait_for(first, vec![waiter], actions);
-                    return Ok(());
-                }
-                Err(refusal) => refusal,
-            },
-            Err(why) => why,
-        };
-        actions.answers.push((waiter, Answer::Changed(Err(refused))));
-        Ok(())
+        if let MemberChange::Admit(applicant) = change {
+            self.judge(applicant, &current)?;
+        }
+        change.target(&current, |id| self.raft.is_heard(id))
     }
 
     /// Succeeds if the membership should change for this applicant.
@@ -103,26 +89,23 @@ impl<W> Core<W> {
         let view = View::new(self.published().snapshot());
         let unreadable = |error: StoreError| MembershipError::Refused(error.to_string());
         let is_removed = view.is_removed(id).map_err(unreadable)?;
-        let timeout = self.raft.election_ticks();
         let leader = LeaderKnowledge {
             cluster: self.us.cluster,
             ancestors: &view.ancestors().map_err(unreadable)?,
             membership: current,
             commit: self.raft.commit().0,
             chain: applicant.data.as_ref().and_then(|data| self.log.chain_at(Index(data.commit))),
-            responds: id == self.us.node
-                || self
-                    .raft
-                    .progress()
-                    .any(|(it, progress)| it == id && progress.silent_ticks < timeout),
+            responds: self.raft.is_heard(id),
             is_removed: (state.rules >= rules::ADMISSIONS).then_some(is_removed),
         };
         if applicant.judge(&leader)? { Ok(()) } else { Err(MembershipError::Unchanged) }
     }
 
-    fn reconfigure(
+    /// Proposes a configuration that has been wanted since this tick.
+    pub(super) fn reconfigure(
         &mut self,
         target: Membership,
+        since_tick: u64,
         actions: &mut Actions<W>,
     ) -> Result<Result<LogId, MembershipError>, StoreError> {
         if self.is_displaced() && self.raft.is_leader() {
@@ -134,7 +117,8 @@ impl<W> Core<W> {
             return Ok(Err(MembershipError::TooMany));
         }
         self.effects().reconfigured = None;
-        self.step_raft(Input::Reconfigure { target }, actions)?;
+        let waited = u32::try_from(self.ticks - since_tick).unwrap_or(u32::MAX);
+        self.step_raft(Input::Reconfigure { target, waited }, actions)?;
         let outcome = self.effects().reconfigured.take().expect("answered in the same step");
         Ok(outcome.map_err(MembershipError::from))
     }
@@ -254,6 +238,7 @@ impl<W> Core<W> {
         if self.ticks.is_multiple_of(NOTIFY_TICKS) {
             self.incarnations.notified.clear();
         }
+        let waiting_since = self.incarnations.recording_since.take();
         self.forget_list_when_stored();
         self.incarnations.is_disowned &= self.raft.leader().is_none();
         let membership = self.raft.membership();
@@ -278,10 +263,16 @@ impl<W> Core<W> {
             }
         }
         let all_known = members.iter().all(|id| target.incarnations.contains_key(id));
-        let is_due = has_moved || all_known || self.ticks.is_multiple_of(RECORD_TICKS);
+        let is_due = has_moved
+            || all_known
+            || waiting_since.is_some()
+            || self.ticks.is_multiple_of(RECORD_TICKS);
         if (has_moved || target.incarnations != membership.incarnations) && is_due {
             // If the protocol rejects it now, the next tick tries again.
-            drop(self.reconfigure(target, actions)?);
+            let since = waiting_since.unwrap_or(self.ticks);
+            if let Err(MembershipError::NoEvidence(_)) = self.reconfigure(target, since, actions)? {
+                self.incarnations.recording_since = Some(since);
+            }
         }
         Ok(())
     }

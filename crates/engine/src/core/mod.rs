@@ -29,9 +29,11 @@
 //! Nothing here blocks. Slow work is returned as a job in the actions, and its result comes back as
 //! an event.
 
+mod abandoned;
 mod addresses;
 mod apply;
 mod availability;
+mod changes;
 mod checkpoints;
 mod clock;
 mod damage;
@@ -200,6 +202,8 @@ pub struct Core<W> {
     round_trips: BTreeMap<NodeId, round_trips::RoundTrips>,
     /// In ascending order of their indexes.
     proposals: VecDeque<Proposal<W>>,
+    /// Membership changes that wait for evidence.
+    changes: Vec<changes::ChangeRequest<W>>,
     /// Reads that the protocol has not decided yet, by token.
     reads: BTreeMap<u64, Vec<W>>,
     next_read: u64,
@@ -310,6 +314,7 @@ impl<W> Core<W> {
             windows: window::Windows::default(),
             round_trips: BTreeMap::new(),
             proposals: VecDeque::new(),
+            changes: Vec::new(),
             reads: BTreeMap::new(),
             next_read: 0,
             readable: Vec::new(),
@@ -374,11 +379,8 @@ impl<W> Core<W> {
         match event {
             Event::Tick => self.tick(actions),
             Event::Packet(packet) => self.receive(packet, actions),
-            Event::ChangeMembers(waiter, change, author) => {
-                self.authors.members = author;
-                let outcome = self.change_members(waiter, &change, actions);
-                self.authors.members.clear();
-                outcome
+            Event::ChangeMembers(waiter, change, author, patience) => {
+                self.change_members(waiter, (change, author), patience, actions)
             }
             Event::Propose(batch) => self.propose(batch, actions),
             Event::Read(waiters) => {
@@ -534,6 +536,7 @@ impl<W> Core<W> {
         self.repair(actions)?;
         self.write_markers()?;
         self.install_arrived(actions)?;
+        self.continue_changes(actions)?;
         self.write(actions)?;
         self.send_entries(actions);
         actions.again = true;
@@ -783,6 +786,7 @@ impl<W> Core<W> {
                     None => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
                 }
             }
+            AppendSource::Evidence => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
             AppendSource::Config => {
                 let config = self.config_payload(append.first);
                 self.log.stage_own(first, EntryKind::Config, &config, self.time_ms);

@@ -74,7 +74,9 @@ impl ToProblem for ApiError {
                 (StatusCode::TOO_MANY_REQUESTS, "Overloaded")
             }
             Self::KeyPending(_) => (StatusCode::TOO_MANY_REQUESTS, "Signing key not fetched"),
-            Self::OutOfTime | Self::Postponed => (StatusCode::SERVICE_UNAVAILABLE, "Out of time"),
+            Self::OutOfTime | Self::Postponed | Self::NotAdded(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "Out of time")
+            }
             Self::NoLeader(_) | Self::AccountsBehind | Self::NoCluster(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "No leader")
             }
@@ -191,6 +193,7 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
         | ApiError::AccountsBehind
         | ApiError::NoCluster(_)
         | ApiError::NotTransferred(_)
+        | ApiError::NotAdded(_)
         | ApiError::Draining(_)
         | ApiError::KeyPending(_)
         | ApiError::OutcomeUnknown(_)
@@ -301,6 +304,7 @@ mod tests {
             ApiError::Conflict,
             ApiError::Misdirected,
             ApiError::NotTransferred,
+            ApiError::NotAdded,
             ApiError::Unprocessable,
         ]
         .map(|error| error("why".into()));

@@ -1,8 +1,9 @@
 //! Changes of the members, on the leader: when it refuses them, and whom it keeps informed.
 
+use raft::WaitsFor;
 use raft::config::Config;
 use raft::message::{ChangeRefusal, Envelope, Input, Message};
-use raft::types::{Index, Membership, NodeId};
+use raft::types::{Index, Membership, NodeId, Term};
 
 use crate::host::payloads;
 use crate::paper::{One, accepted, at};
@@ -26,8 +27,13 @@ fn leading(config: Membership) -> One {
     one
 }
 
+/// A request for which any entry of this term is evidence.
 fn change(one: &mut One, to: Membership) -> Result<u64, ChangeRefusal> {
-    let out = one.host.step(Input::Reconfigure { target: to }, &[], &mut Vec::new());
+    change_after(one, to, u32::MAX)
+}
+
+fn change_after(one: &mut One, target: Membership, waited: u32) -> Result<u64, ChangeRefusal> {
+    let out = one.host.step(Input::Reconfigure { target, waited }, &[], &mut Vec::new());
     let id = out.reconfigured.expect("an answer")?;
     one.host.sync_all(&mut Vec::new());
     Ok(id.index.0)
@@ -70,9 +76,10 @@ fn impossible_members_are_refused() {
 
 #[test]
 fn a_new_leader_waits_for_the_voters_before_it_counts_them() {
-    for (ticks, refusal) in
-        [(19, ChangeRefusal::NotReady), (20, ChangeRefusal::NoQuorum { answering: 1, voters: 2 })]
-    {
+    for (ticks, refusal) in [
+        (19, ChangeRefusal::NoEvidence(NodeId(4))),
+        (20, ChangeRefusal::NoQuorum { answering: 1, voters: 2 }),
+    ] {
         let mut one = leading(members(&[1, 2, 3, 4], &[]));
         one.hear(2, 2, accepted(1));
         one.hear(3, 2, accepted(1));
@@ -130,13 +137,122 @@ fn a_learner_votes_when_it_lacks_little_and_answers() {
     }
 }
 
+/// These members respond to heartbeats for so many ticks.
+fn idle(one: &mut One, ids: &[u64], ticks: u32) {
+    for _ in 0..ticks {
+        one.tick(1);
+        alive(one, ids);
+    }
+}
+
+/// n1 leads these members, which stored its first entry `ticks` ago.
+fn idle_for(config: Membership, ticks: u32) -> One {
+    let mut one = leading(config);
+    let others = followed(&one);
+    for id in &others {
+        one.hear(*id, 2, accepted(1));
+    }
+    idle(&mut one, &others, ticks);
+    one
+}
+
+fn no_evidence(id: u64) -> Result<u64, ChangeRefusal> {
+    Err(ChangeRefusal::NoEvidence(NodeId(id)))
+}
+
+#[test]
+fn an_entry_is_evidence_from_a_heartbeat_interval_before_the_request() {
+    for (ticks, waited, result) in
+        [(3, 0, Ok(2)), (4, 0, no_evidence(1)), (13, 10, Ok(2)), (14, 10, no_evidence(1))]
+    {
+        let mut one = idle_for(members(&[1, 2, 3], &[]), ticks);
+        assert_eq!(change_after(&mut one, members(&[1, 2], &[]), waited), result, "{ticks} ticks");
+    }
+}
+
+#[test]
+fn a_change_waits_for_one_entry_however_slowly_it_is_stored() {
+    let mut one = idle_for(members(&[1, 2, 3], &[]), 10);
+    let target = members(&[1, 2], &[]);
+    assert_eq!(change_after(&mut one, target.clone(), 0), no_evidence(1));
+    one.sync();
+    one.hear(3, 2, accepted(2));
+    for waited in 1..100 {
+        idle(&mut one, &[2, 3], 1);
+        one.hear(2, 2, accepted(1));
+        assert_eq!(change_after(&mut one, target.clone(), waited), no_evidence(2));
+    }
+    one.hear(2, 2, accepted(2));
+    assert_eq!(change_after(&mut one, target, 99), Ok(3));
+}
+
+#[test]
+fn a_hung_voter_of_two_can_be_removed_but_not_replaced_in_one_change() {
+    let mut one = idle_for(members(&[1, 2], &[3]), 10);
+    let replaced = members(&[1, 3], &[]);
+    assert!(change_after(&mut one, replaced.clone(), 0).is_err());
+    one.sync();
+    one.hear(3, 2, accepted(2));
+    assert_eq!(change_after(&mut one, replaced, 0), no_evidence(2), "the old set must commit it");
+    assert_eq!(one.host.raft.commit(), Index(1));
+    assert_eq!(change_after(&mut one, members(&[1], &[3]), 0), Ok(3));
+    assert_eq!(one.host.raft.commit(), Index(3));
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_does_not_count_itself() {
+    let mut one = idle_for(members(&[1, 2, 3], &[]), 10);
+    one.step_without_sync(Input::Propose { sizes: vec![0] }, &payloads(&[7]));
+    for from in [2, 3].map(NodeId) {
+        let envelope = Envelope { from, to: NodeId(1), term: Term(2), message: accepted(2) };
+        one.step_without_sync(Input::Receive(envelope), &[]);
+    }
+    assert_eq!(change_after(&mut one, members(&[1, 2], &[]), 0), no_evidence(1));
+    assert_eq!(one.host.raft.last().index, Index(2), "it has an entry to store");
+}
+
+#[test]
+fn a_learner_with_a_hung_disk_is_not_promoted_and_delays_no_other() {
+    let mut one = idle_for(members(&[1, 2, 3], &[4, 5]), 10);
+    let promoting =
+        |learners| Membership { promote: ids(learners), ..members(&[1, 2, 3], &[4, 5]) };
+    assert_eq!(change(&mut one, promoting(&[4])), Ok(2));
+    one.hear(2, 2, accepted(2));
+    idle(&mut one, &[2, 3, 4, 5], 50);
+    assert_eq!(one.host.raft.waits_for(NodeId(4)), Some(WaitsFor::Log));
+
+    let last = one.host.raft.last().index.0 + 1;
+    assert_eq!(change(&mut one, promoting(&[4, 5])), Ok(last));
+    for id in [3, 5] {
+        one.hear(id, 2, accepted(last));
+    }
+    idle(&mut one, &[2, 3, 4, 5], 1);
+    assert_eq!(one.host.raft.membership().voters, ids(&[1, 2, 3, 5]));
+}
+
+#[test]
+fn a_promotion_waits_for_slow_disks() {
+    let mut config = members(&[1], &[2, 3]);
+    config.promote = ids(&[2, 3]);
+    let mut one = leading(config);
+    one.hear(2, 2, accepted(1));
+    idle(&mut one, &[2, 3], 10);
+    one.hear(3, 2, accepted(1));
+    idle(&mut one, &[2, 3], 30);
+    assert_eq!(one.host.raft.last().index, Index(2), "one entry asks for evidence");
+    assert_eq!([2, 3].map(|id| one.host.raft.waits_for(NodeId(id))), [Some(WaitsFor::Log), None]);
+    one.hear(2, 2, accepted(2));
+    one.tick(1);
+    assert_eq!(one.host.raft.membership().voters, ids(&[1, 2, 3]));
+}
+
 #[test]
 fn two_learners_of_a_single_voter_are_promoted_together() {
     let mut config = members(&[1], &[2, 3]);
     config.promote = ids(&[2, 3]);
     let mut one = leading(config);
     one.hear(2, 2, accepted(1));
-    one.tick(3);
+    one.tick(2);
     assert_eq!(one.host.raft.membership().voters, ids(&[1]), "n3 is not ready");
     one.hear(3, 2, accepted(1));
     one.tick(1);
@@ -248,9 +364,9 @@ fn messages_for_others_are_ignored() {
     let mut one = One::new(3, 1, &[1]);
     let message = Message::Vote { last: at(1, 1), transfer: false };
     for (from, to) in [(2, 3), (1, 1)] {
-        let (from, to, term) = (NodeId(from), NodeId(to), raft::types::Term(2));
+        let (from, to, term) = (NodeId(from), NodeId(to), Term(2));
         let input = Input::Receive(Envelope { from, to, term, message: message.clone() });
         assert_eq!(one.step(input, &[]), []);
     }
-    assert_eq!(one.host.raft.term(), raft::types::Term(1));
+    assert_eq!(one.host.raft.term(), Term(1));
 }

@@ -21,7 +21,7 @@
 //! | `slow nI`, `install nI` | nI waits with the installation of a snapshot, or completes it |
 //! | `damaged nI [INDEX]` | the log of nI is damaged from this index on, or repaired |
 //! | `crash nI [kept N]`, `start nI`, `compact nI` | |
-//! | `reconfigure nI voters=1,2 [learners=4] [promote=4] [lives=1:7]` | asks nI to change the members. Lists that are not named are empty |
+//! | `reconfigure nI voters=1,2 [learners=4] [promote=4] [lives=1:7]` | asks nI to change the members. Lists that are not named are empty. Any entry of its term counts as evidence |
 //! | `join nI voters=1,2 learners=4 [lives=..]` | adds an empty node that starts with this configuration |
 //! | `life nI L` | nI, which is down, starts as incarnation L of its data folder |
 //! | `inject nI nJ TERM Message field=value ..` | delivers a message that no node has sent |
@@ -221,7 +221,7 @@ impl Cluster {
             }
             "reconfigure" => {
                 let target = parse_members(&words[1..]);
-                self.step(id(words[0]), Input::Reconfigure { target }, &[]);
+                self.step(id(words[0]), Input::Reconfigure { target, waited: u32::MAX }, &[]);
             }
             "join" => {
                 let base_membership = parse_members(&words[1..]);

@@ -167,7 +167,7 @@ impl Host {
             for append in &out.appends {
                 let new: Vec<Entry> = (append.first.0..=append.last.0)
                     .map(|at| match append.source {
-                        AppendSource::Noop => own(append.term, at, 0),
+                        AppendSource::Noop | AppendSource::Evidence => own(append.term, at, 0),
                         AppendSource::Config => {
                             let config = self.raft.membership_at(append.first).clone();
                             Entry { config: Some(config), ..own(append.term, at, 0) }

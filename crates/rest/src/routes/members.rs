@@ -29,8 +29,9 @@ pub(crate) fn routes() -> Vec<Declared> {
 ///
 /// The node receives the log from now on. With `"role":"voter"` it votes once it has caught up.
 /// Until then, and with `"role":"learner"`, it does not count for majorities. A learner that lost
-/// its data can be added again under its id. A voter must be removed first, because its new
-/// incarnation does not know how the old one voted. Any node accepts the request.
+/// its data can be added again under its id, once the old process no longer responds. A voter must
+/// be removed first, because its new incarnation does not know how the old one voted. Any node
+/// accepts the request.
 #[utoipa::path(
     post, path = "/v1/cluster/members", operation_id = "addMember", tag = "cluster",
     params(Waiting),
@@ -39,6 +40,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 201, body = ClusterBody, description = "the member was added"),
         (status = 409, description = "`conflict`: the id or the URL already belongs to a member, or another change is in progress"),
         (status = 422, description = "`unprocessable`: the cluster would have no quorum afterwards"),
+        (status = 503, description = "`no-leader`; `out-of-time`: a learner with this id and another incarnation still responds, or too few voters stored an entry in time"),
     ),
 )]
 pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Response, HttpError> {
@@ -92,8 +94,8 @@ pub(crate) async fn set(
 /// Remove a member
 ///
 /// The member gets no more entries, does not count for majorities and cannot disturb the others.
-/// The request is rejected if too few of the remaining voters answer. The leader can be removed
-/// too: it transfers leadership first.
+/// The request is rejected if too few of the remaining voters respond and store entries. The leader
+/// can be removed too: it transfers leadership first.
 #[utoipa::path(
     delete, path = "/v1/cluster/members/{id}", operation_id = "removeMember", tag = "cluster",
     params(

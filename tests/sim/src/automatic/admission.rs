@@ -47,7 +47,8 @@ impl World {
     }
 
     /// Follows the runbook for a stalled learner that runs with another data directory than the one
-    /// that joined last. A late request of an earlier process with `cluster.join` can cause that.
+    /// that joined last. A late request of an earlier process with `cluster.join` can cause that,
+    /// but only while the learner is silent.
     pub(super) fn rejoin_foreign_learner(&mut self) {
         let alarms = [Alarm::LearnerStalled, Alarm::ForeignMember];
         let is_alarmed = |id: &u64| alarms.iter().all(|alarm| self.lab.has_alarm(*id, *alarm));
@@ -55,7 +56,9 @@ impl World {
         let is_foreign = self.lab.nodes.contains_key(&JOINER)
             && members.learners.contains(&NodeId(JOINER))
             && !members.knows(NodeId(JOINER), self.lab.lives[&JOINER]);
-        if is_foreign && self.lab.nodes.keys().any(is_alarmed) {
+        let recorded = members.incarnations.get(&NodeId(JOINER));
+        let was_silent = recorded.is_some_and(|it| self.unopposed.contains(it));
+        if is_foreign && was_silent && self.lab.nodes.keys().any(is_alarmed) {
             self.count("joined again");
             self.unmount(JOINER);
         }
@@ -106,6 +109,12 @@ impl World {
             Stage::Reading { leader, waiter } => match self.lab.answers.get(waiter) {
                 None => return Some(None),
                 Some(Answer::Readable) if self.lab.nodes.contains_key(leader) => {
+                    let Applicant { id, incarnation, .. } = request.applicant;
+                    let raft = self.lab.raft(*leader);
+                    let is_taken = raft.membership().incarnations.contains_key(&NodeId(id));
+                    if !is_taken || !raft.is_heard(NodeId(id)) {
+                        self.unopposed.insert(incarnation);
+                    }
                     let change = self.change_for(&request.applicant);
                     Stage::Changing { leader: *leader, waiter: self.lab.change(*leader, change) }
                 }

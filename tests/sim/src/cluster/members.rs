@@ -4,6 +4,7 @@ use engine::{MemberChange, MembershipError};
 use raft::types::{EntryKind, Membership};
 
 use super::*;
+use crate::scripted::PATIENCE;
 
 /// Data folders there can be; the founders have the first ones.
 pub(super) const SLOTS: usize = 7;
@@ -93,7 +94,8 @@ impl Sim {
         let current = core.raft().membership().clone();
         let Some((change, joins)) = self.draw_change(&current)? else { return Ok(()) };
         self.report.changes_asked += 1;
-        self.event(asked, Event::ChangeMembers(Wait::Change { joins }, change, "ann".into()))
+        let wait = Wait::Change { joins };
+        self.event(asked, Event::ChangeMembers(wait, change, "ann".into(), PATIENCE))
     }
 
     /// A change that makes sense to somebody who sees this configuration, mostly.

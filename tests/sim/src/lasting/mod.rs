@@ -3,6 +3,8 @@
 
 mod expiry;
 mod handovers;
+mod members;
+mod memory;
 mod stalls;
 mod world;
 

@@ -8,10 +8,10 @@ use super::each_seed;
 use super::world::{MS, SECOND, T, World};
 
 /// Larger than a frame of the network, and large enough to cause checkpoints.
-const LARGE: usize = 3000;
+pub(super) const LARGE: usize = 3000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub(super) enum Fault {
     Dead,
     LogStalls,
     CheckpointHangs,
@@ -21,7 +21,7 @@ enum Fault {
 }
 
 impl Fault {
-    const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 6] = [
         Self::Dead,
         Self::LogStalls,
         Self::CheckpointHangs,
@@ -30,7 +30,7 @@ impl Fault {
         Self::ReceivesNoLargePackets,
     ];
 
-    fn begin(self, world: &mut World, id: u64) {
+    pub(super) fn begin(self, world: &mut World, id: u64) {
         match self {
             Self::Dead => world.lab.kill(id),
             Self::LogStalls => world.machine(id).log_stalls_until = u64::MAX,

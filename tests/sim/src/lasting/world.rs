@@ -5,9 +5,10 @@
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use engine::{Answer, Channel, Core, CoreOptions, Event};
-use raft::types::{NodeId, Term};
+use engine::{Answer, Channel, Core, CoreOptions, Event, MemberChange, MembershipError};
+use raft::types::{Index, NodeId, Term};
 use store::{CheckpointJob, SyncJob};
 use testing::{Rng, SpaceReturns};
 
@@ -219,6 +220,27 @@ impl World {
         let value = format!("{number:020}{}", "x".repeat(bytes));
         self.pending.insert(self.lab.put(leader, &key(number), &value), sent);
         self.carry_out(leader);
+    }
+
+    /// Sends a linearizable read to node `id`.
+    pub(super) fn read(&mut self, id: u64) {
+        self.lab.waiters += 1;
+        self.event(id, Event::Read(vec![self.lab.waiters]));
+    }
+
+    /// Asks the leader for a membership change, and returns the result if it comes within a minute.
+    pub(super) fn change(
+        &mut self,
+        change: MemberChange,
+        patience: u64,
+    ) -> Option<Result<Index, MembershipError>> {
+        let (leader, patience) = (self.leader()?, Duration::from_micros(patience));
+        self.lab.waiters += 1;
+        let waiter = self.lab.waiters;
+        self.event(leader, Event::ChangeMembers(waiter, change, "ann".into(), patience));
+        self.wait_until(60 * SECOND, |world| world.lab.answers.contains_key(&waiter));
+        let Answer::Changed(outcome) = self.lab.answers.remove(&waiter)? else { return None };
+        Some(outcome)
     }
 
     fn next(&mut self) {

@@ -100,7 +100,7 @@ impl<W> Core<W> {
         own.entries.observe(awaits_entries.then_some((arrivals, applied)), now_us);
     }
 
-    pub(super) fn is_log_busy(&self) -> bool {
+    pub(in crate::core) fn is_log_busy(&self) -> bool {
         self.syncing || self.log.has_staged()
     }
 

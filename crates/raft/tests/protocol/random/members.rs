@@ -15,8 +15,9 @@ impl Sim {
         let anyone = self.rng.of(&self.nodes.clone());
         let asked = if self.rng.percent(80) { self.leader().unwrap_or(anyone) } else { anyone };
         let Some(host) = self.hosts.get(&asked) else { return };
+        let waited = host.raft.election_ticks();
         let target = self.draw_members(&host.raft.membership().clone());
-        let out = self.step(asked, Input::Reconfigure { target }, &[]);
+        let out = self.step(asked, Input::Reconfigure { target, waited }, &[]);
         self.numbers.changes +=
             u64::from(out.is_some_and(|out| matches!(out.reconfigured, Some(Ok(_)))));
     }

@@ -8,7 +8,7 @@
 //! A batch is closed before it is submitted. So each read is confirmed by a round that began after
 //! the read arrived, which linearizability requires. Commands keep their order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +47,8 @@ struct Batch {
     /// Commands have their own results instead.
     confirmed: SetOnce<Result<Readable, SubmitError>>,
     _served: oneshot::Sender<()>,
+    /// Dropped with the batch, which tells the task of submitted reads that they have all given up.
+    wanted: OnceLock<oneshot::Sender<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -105,7 +107,7 @@ impl Batches {
             return Arc::clone(&open.batch);
         }
         let (_served, served) = oneshot::channel();
-        let batch = Arc::new(Batch { confirmed: SetOnce::new(), _served });
+        let batch = Arc::new(Batch { confirmed: SetOnce::new(), _served, wanted: OnceLock::new() });
         let commands = Vec::from_iter(command);
         state.open.push((key, Open { batch: Arc::clone(&batch), served, commands }));
         let previous = take(&mut state.large, key);
@@ -136,15 +138,22 @@ impl Batches {
         let Kind::Reads(consistency) = key.1 else { return self.inbox.run_commands() };
         let (waiter, answer) = Waiter::new(Waiter::Read);
         let task = if consistency == Consistency::Lease { Task::LeaseRead } else { Task::Read };
+        let (wanted, abandoned) = oneshot::channel();
+        batch.wanted.set(wanted).expect("a batch is submitted once");
+        let reads = Arc::downgrade(&batch);
+        drop(batch);
         let result = match self.inbox.try_send(task(waiter)) {
             Ok(()) => tokio::select! {
                 biased;
                 _ = self.isolated.wait() => Err(SubmitError::Stopped),
                 answer = answer => answer.map_err(|_| SubmitError::Stopped),
+                _ = abandoned => return,
             },
             Err(error) => Err(error),
         };
-        batch.confirmed.set(result).expect("a batch is submitted once");
+        if let Some(batch) = reads.upgrade() {
+            batch.confirmed.set(result).expect("a batch is submitted once");
+        }
     }
 }
 

@@ -133,7 +133,9 @@ impl Handle {
     ) -> Result<Index, MembershipError> {
         let (waiter, answer) = Waiter::new(Waiter::Change);
         let stopped = MembershipError::Unknown("the node stopped");
-        let task = Task::Event(Event::ChangeMembers(waiter, change, author.to_owned()));
+        // The rest of the time is for the commit, or for a rejection to reach the client.
+        let patience = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        let task = Task::Event(Event::ChangeMembers(waiter, change, author.to_owned(), patience));
         if self.shared.inbox.send(task).await.is_err() {
             return Err(MembershipError::NotLeader(None));
         }

@@ -196,6 +196,7 @@ impl Handle {
                 body.put_u64_le(last.index.0);
                 Ok(body.freeze())
             }
+            None if self.shared.throttle.is_exhausted() => Err(PeerError::NoSpace),
             None => {
                 Err(PeerError::Unavailable("the snapshot is older than what this node has".into()))
             }

@@ -66,6 +66,18 @@ impl Waiter {
         (question(sender), answer)
     }
 
+    /// Whether nobody waits for the response any more.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Command(to) => to.is_closed(),
+            Self::Read(to) => to.is_closed(),
+            Self::Snapshot(to) => to.is_closed(),
+            Self::Change(to) => to.is_closed(),
+            Self::Defrag(to) => to.is_closed(),
+            Self::Handover(to) => to.is_closed(),
+        }
+    }
+
     /// Sends the response. The client may have disconnected.
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {

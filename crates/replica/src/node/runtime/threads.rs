@@ -416,6 +416,7 @@ impl NodeLoop {
         if ticks > 0 {
             // Before the tick, which may trim the history.
             self.core.limit_history(self.context.settings.refresh());
+            self.core.forget_abandoned(Waiter::is_abandoned);
         }
         if self.handle_tasks(ticks, &mut tasks, &mut actions)? {
             self.stopping = true;

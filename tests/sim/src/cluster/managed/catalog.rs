@@ -96,7 +96,9 @@ pub(super) async fn update<T>(
 
 /// Succeeds if the membership is as requested, whoever has changed it.
 pub(super) async fn change_members(task: &Task, node: usize, change: MemberChange) -> Option<()> {
-    match ask_leader(task, node, |wait| Event::ChangeMembers(wait, change, String::new())).await? {
+    let request =
+        |wait| Event::ChangeMembers(wait, change, String::new(), crate::scripted::PATIENCE);
+    match ask_leader(task, node, request).await? {
         Answer::Changed(
             Ok(_) | Err(MembershipError::Unchanged | MembershipError::NoSuchMember(_)),
         ) => Some(()),
