@@ -190,7 +190,7 @@ impl<W> Core<W> {
         let payloads: Vec<_> = (0..size).map(|_| payload.clone()).collect();
         if let Some(first) = self.propose_all_own(EntryKind::Command, &payloads, actions)? {
             self.sweep_state.proposed = Index(first.index.0 + size - 1);
-            self.sweep_state.round = Round::default();
+            self.sweep_state.round.begin_next();
             self.note_outcome_min(idempotency_min_ms);
             self.sweep_state.trims_for_size = self.db.state().history_bytes > history_bytes;
         }

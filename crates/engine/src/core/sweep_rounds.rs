@@ -21,6 +21,8 @@ const OVERDUE_SWEEPS_MAX: u64 = 15;
 /// What has been applied since the last round was proposed.
 #[derive(Debug, Default)]
 pub(super) struct Round {
+    /// The size that it would have had without the limits.
+    wanted: u64,
     sweeps: u64,
     /// The sweeps that have left work.
     unfinished: u64,
@@ -38,10 +40,20 @@ impl Round {
         self.other_steps += steps;
     }
 
+    /// Call once the next round is proposed.
+    pub(super) fn begin_next(&mut self) {
+        *self = Self { wanted: self.next_wanted(), ..Self::default() };
+    }
+
+    /// A small round between two bursts of writes does not restart the growth.
+    fn next_wanted(&self) -> u64 {
+        let has_sufficed = self.unfinished < self.sweeps;
+        if has_sufficed { self.unfinished + 1 } else { self.wanted.max(GROWTH * self.sweeps) }
+    }
+
     /// The number of sweeps in the next round.
     pub(super) fn next_size(&self, overdue_ms: u64, limits: &Limits) -> u64 {
-        let has_sufficed = self.unfinished < self.sweeps;
-        let wanted = if has_sufficed { self.unfinished + 1 } else { GROWTH * self.sweeps };
+        let wanted = self.next_wanted();
         // Writing a key with a TTL takes at least four seeks, and leaves two events to trim.
         let steps_per_sweep = Steps::SEEK * limits.delete_keys.min(limits.sweep_pairs) as u64;
         let for_writes = self.other_steps / steps_per_sweep;
@@ -67,7 +79,7 @@ mod tests {
             (8, 8, 0, 250, 3),
             (8, 8, 0, many, 16),
         ] {
-            let round = Round { sweeps, unfinished, other_steps };
+            let round = Round { wanted: 0, sweeps, unfinished, other_steps };
             let next = round.next_size(overdue_ms, &Limits::PRODUCTION);
             assert_eq!(next, size, "{round:?}, {overdue_ms} ms overdue");
         }

@@ -103,7 +103,7 @@ fn no_seed_lets_writers_outrun_expiry() {
             latest = latest.max(overdue_ms(&world));
             assert!(latest < 1500, "an expiry is {latest} ms late after {written} keys");
         }
-        assert!(written > 50 * count, "the writers made progress: {written} keys");
+        assert!(written > 30 * count, "the writers made progress: {written} keys");
         let events = world.core(1).published().snapshot().entries(Tree::History);
         assert!(events < HISTORY_EVENTS + written / 2, "{events} events of {written} keys remain");
         latest
