@@ -9,7 +9,8 @@
 //! applied entries is the same on all nodes (state machine safety, log matching), and so is
 //! the digest of the state; a new leader holds everything that was committed; results,
 //! keys and history equal those of a model (`cluster/model.rs`); an idempotent write is applied at most
-//! once; a revoked token is rejected (`cluster/accounts.rs`). Checked at the end: a quorum serves while
+//! once; a revoked token is rejected (`cluster/accounts.rs`); the replicated clock runs, and is never
+//! fast (`cluster/time.rs`). Checked at the end: a quorum serves while
 //! the other nodes stay dead (`cluster/minority.rs`), what clients saw is linearizable, the healed
 //! cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
@@ -24,6 +25,7 @@ mod commands;
 mod copies;
 mod events;
 mod faults;
+mod interlude;
 mod io_faults;
 mod issuer;
 mod keepers;
@@ -36,6 +38,7 @@ mod requests;
 mod set_back;
 mod sweeps;
 mod tasks;
+mod time;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
@@ -62,6 +65,7 @@ use testing::{Rng, SimDisk, SpaceReturns};
 use wire::{Address, WireError};
 
 pub(crate) use archive::ArchivePlan;
+pub(crate) use interlude::{Interlude, InterludeKind};
 pub(crate) use model::SMALL;
 pub(crate) use sweeps::earliest_expiry;
 
@@ -99,6 +103,7 @@ pub(crate) struct Plan {
     pub(crate) clients: u64,
     /// Virtual time under faults.
     pub(crate) chaos_us: u64,
+    pub(crate) interlude: Option<Interlude>,
     pub(crate) faults: Faults,
     pub(crate) segment_bytes: u64,
     pub(crate) retain_bytes: u64,
@@ -184,6 +189,7 @@ impl Plan {
             nodes: if rng.below(5) == 0 { 5 } else { 3 },
             clients: 3 + rng.below(4),
             chaos_us: 20_000_000,
+            interlude: None,
             faults: Faults {
                 loss: [0, 10, 100][pick(&mut rng, 3)],
                 duplicate: [0, 20, 100][pick(&mut rng, 3)],
@@ -235,6 +241,11 @@ impl Plan {
         plan.revocations = rng.below(2) == 0;
         plan.absent_from_us = plan.draw_absence(&mut rng);
         plan.io_faults = rng.below(2) == 0;
+        plan.interlude = match rng.below(8) {
+            0 | 1 => Some(Interlude::draw(InterludeKind::Idle, &mut rng)),
+            2 => Some(Interlude::draw(InterludeKind::Congested, &mut rng)),
+            _ => None,
+        };
         plan
     }
 }
@@ -310,6 +321,9 @@ pub(crate) struct Report {
     /// Leases that were granted, and how often those that are kept alive were renewed.
     pub(crate) leases: u64,
     pub(crate) renewals: u64,
+    /// Restarts of an idle cluster, and how often a stopped clock would have been noticed.
+    pub(crate) idle_restarts: u64,
+    pub(crate) clock_checks: u64,
     /// Programs that were changed; nodes that ended because theirs was too old; packets that were
     /// refused for that; and runs that ended with the newest rules.
     pub(crate) upgrades: u64,
@@ -387,6 +401,8 @@ impl Report {
         self.outdated_fetches += other.outdated_fetches;
         self.leases += other.leases;
         self.renewals += other.renewals;
+        self.idle_restarts += other.idle_restarts;
+        self.clock_checks += other.clock_checks;
         self.upgrades += other.upgrades;
         self.outdated += other.outdated;
         self.too_new += other.too_new;
@@ -453,6 +469,8 @@ enum Happening {
     IoFault,
     EndIoFault { disk: SimDisk },
     Absence,
+    Interlude,
+    IdleRestart,
     Diverge { node: usize },
     SetBack,
     Return { node: usize },
@@ -596,9 +614,10 @@ pub(crate) struct Sim {
     older: Option<set_back::Older>,
     /// Committed configurations, and the entries that they are; the founding one first.
     configs: Vec<(u64, Membership)>,
-    /// The newest entry that is known to be committed, and its time.
+    /// The newest entry that is known to be committed, and the newest feature version up to it.
     committed: u64,
-    time_ms: u64,
+    committed_rules: Rules,
+    time: time::TimeOracle,
     wrong: Option<String>,
     /// Chain, and digest and time, by applied index.
     chains: BTreeMap<u64, u64>,
@@ -684,7 +703,8 @@ impl Sim {
             older: None,
             configs: Vec::new(),
             committed: 0,
-            time_ms: 0,
+            committed_rules: Rules::FIRST,
+            time: time::TimeOracle::default(),
             wrong: None,
             chains: BTreeMap::new(),
             digests: BTreeMap::new(),
@@ -699,6 +719,7 @@ impl Sim {
             sim.later(100_000 + 1000 * client as u64, Happening::Client { client });
         }
         sim.start_keepers();
+        sim.schedule_interlude();
         if sim.plan.commands {
             sim.later(200_000, Happening::Command);
         }
@@ -745,7 +766,7 @@ impl Sim {
         if self.plan.has_jwts() {
             self.spawn(None, issuer::schedule_fetches);
         }
-        self.run_until(self.plan.chaos_us)?;
+        self.run_until(self.plan.chaos_us + self.plan.interlude.map_or(0, |it| it.length_us))?;
         self.serve_without_minority()?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
@@ -814,6 +835,10 @@ impl Sim {
     }
 
     fn happen(&mut self, what: Happening) -> Result<(), Violation> {
+        if let Some(delay) = self.postponement_us(&what) {
+            self.later(delay, what);
+            return Ok(());
+        }
         let node = match &what {
             Happening::Tick { node, .. }
             | Happening::Deliver { node, .. }
@@ -970,6 +995,14 @@ impl Sim {
                 Ok(())
             }
             Happening::Absence => self.begin_absence(),
+            Happening::Interlude => {
+                self.abandon_leases();
+                Ok(())
+            }
+            Happening::IdleRestart => {
+                self.restart_while_idle();
+                Ok(())
+            }
             Happening::Task(wakeup) => self.resume_task(wakeup),
             Happening::Crash { node, lifetime } => {
                 if self.chaos && self.lives(node, lifetime) {

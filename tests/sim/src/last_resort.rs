@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raft::types::{EntryKind, Index};
 use store::Disk;
 
 use super::scripted::{Files, Lab, db_path};
@@ -14,8 +15,8 @@ fn start_without_database(lab: &mut Lab, id: u64) {
     assert!(lab.nodes[&id].core.is_rebuilding());
 }
 
-#[test]
-fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
+/// Node 1 has lost its database, and has led, because node 2 lacked an entry. Node 3 is down.
+fn led_without_database() -> Lab {
     let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
     lab.write_much(1, &[1, 2, 3]);
     // Nodes 1 and 3 have the last entries, and node 2 does not.
@@ -28,6 +29,12 @@ fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
     lab.no_entries.clear();
     start_without_database(&mut lab, 1);
     lab.go_on(&[1, 2], 600);
+    lab
+}
+
+#[test]
+fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
+    let mut lab = led_without_database();
     assert!(lab.leads(2), "it has a database, and now the whole log");
     assert_eq!(lab.get(2, "last").as_deref(), Some("kept"));
     assert!(!lab.nodes[&1].core.is_rebuilding(), "it got a database");
@@ -65,4 +72,15 @@ fn a_voter_with_only_a_lost_snapshot_does_not_restart_the_clock() {
     lab.go_on(&[2, 3], 3);
     assert!(lab.is_written(put));
     assert_eq!([2, 3].map(|id| lab.get(id, "key").is_some()), [true; 2], "the TTL has not ended");
+}
+
+/// Without its database, node 1 does not know the active feature version. The state would take a
+/// second activation for the end of an import, and let no earlier watch resume.
+#[test]
+fn a_voter_without_a_database_activates_no_feature_version() {
+    let lab = led_without_database();
+    let log = lab.nodes[&2].core.log();
+    let entries = (log.first().0..=log.written().index.0).map(|at| log.reader().entry(Index(at)));
+    let kinds: Vec<EntryKind> = entries.map(|it| it.expect("it is in the log").kind).collect();
+    assert!(kinds.contains(&EntryKind::Noop) && !kinds.contains(&EntryKind::Rules), "{kinds:?}");
 }

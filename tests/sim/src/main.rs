@@ -8,6 +8,7 @@ mod apply_lag;
 mod automatic;
 mod availability;
 mod checkpoints;
+mod clock;
 mod cluster;
 mod corruption;
 mod data_dir;

@@ -112,7 +112,11 @@ fn a_node_with_entries_that_were_replaced_tells_the_others_and_ends() {
 /// Node 3 has five writes, and is down. Nodes 1 and 2 were rolled back, and have made `writes` others in
 /// the same term.
 fn forked_within_a_term(writes: u64) -> Lab {
-    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    forked_with(|_| Files::Lazy, writes)
+}
+
+fn forked_with(files: fn(u64) -> Files, writes: u64) -> Lab {
+    let mut lab = Lab::settled(3, files, 1);
     let restart_and_write = |lab: &mut Lab, nodes: &[u64], key: &str, writes: u64| {
         nodes.iter().for_each(|id| lab.start(*id));
         lab.elect(1, &nodes[1..]);
@@ -167,6 +171,81 @@ fn a_reused_term_raises_the_alarm_whichever_side_leads() {
             let error = (0..50).find_map(|_| lab.try_event(id, Event::Tick).err());
             assert!(matches!(error, Some(StoreError::Replaced { .. })), "{case}: {error:?}");
         }
+    }
+}
+
+/// Elects node 1 in so many further terms, and trims its log, so that node 3 needs a snapshot.
+fn leave_node_3_behind(lab: &mut Lab, terms: u64) {
+    for _ in 0..terms {
+        lab.crash(1);
+        lab.start(1);
+        lab.elect(1, &[2]);
+        lab.go_on(&[1, 2], 2);
+    }
+    lab.write_much(1, &[1, 2]);
+    lab.net.clear();
+}
+
+#[test]
+fn a_snapshot_of_another_history_is_not_installed() {
+    // Without a further term, only the leaders' processes tell the histories apart.
+    for (writes, terms) in [(9, 0), (9, 2), (0, 1)] {
+        let mut lab = forked_with(|_| Files::Tiny, writes);
+        leave_node_3_behind(&mut lab, terms);
+        lab.start(3);
+        let last = lab.raft(3).last();
+        assert!(lab.nodes[&1].core.log().first() > last.index.next());
+        lab.go_on(&ALL, 25);
+
+        let case = format!("{writes} writes, {terms} terms");
+        assert_eq!([named(&lab, 1), named(&lab, 2)], [[3]; 2], "{case}");
+        let error = (0..50).find_map(|_| lab.try_event(3, Event::Tick).err());
+        let Some(StoreError::Replaced { first, .. }) = error else { panic!("{case}: {error:?}") };
+        assert_eq!(first.0, last.index.0 - 5, "{case}: the first entry of the reused term");
+        lab.crash(3);
+        lab.start(3);
+        assert_eq!(lab.raft(3).last(), last, "{case}");
+        assert!(lab.get(3, "lost").is_some() && lab.get(3, "much0").is_none(), "{case}");
+    }
+}
+
+/// The images were taken while the cluster ran, so the histories part in the middle of a term.
+#[test]
+fn a_snapshot_in_which_a_term_ends_too_early_is_not_installed() {
+    let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+    let old = [1, 2].map(|id| (id, lab.nodes[&id].disk.image(Survival::All)));
+    let first = lab.raft(3).last().index.next();
+    for _ in 0..3 {
+        lab.put(1, "lost", "1");
+        lab.go_on(&ALL, 4);
+    }
+    ALL.iter().for_each(|id| lab.crash(*id));
+    lab.net.clear();
+    lab.down.extend(old);
+    lab.start(1);
+    lab.start(2);
+    leave_node_3_behind(&mut lab, 1);
+    lab.start(3);
+    lab.go_on(&ALL, 25);
+    let replaced = lab.nodes[&1].core.replaced();
+    assert_eq!(replaced.iter().map(|it| (it.node.0, it.first)).collect::<Vec<_>>(), [(3, first)]);
+    assert!(lab.get(3, "lost").is_some());
+}
+
+/// Neither entries that were never committed nor a long absence prove another history.
+#[test]
+fn a_follower_that_is_only_behind_installs_the_snapshot() {
+    for terms in [1, 130] {
+        let mut lab = Lab::settled(3, |_| Files::Tiny, 3);
+        lab.cut(3, &[1, 2]);
+        lab.put(3, "uncommitted", "1");
+        lab.crash(3);
+        lab.cut.clear();
+        leave_node_3_behind(&mut lab, terms);
+        lab.start(3);
+        lab.go_on(&ALL, 40);
+        assert!(lab.get(3, "much0").is_some(), "{terms} terms");
+        assert!(ALL.iter().all(|id| named(&lab, *id).is_empty()), "{terms} terms");
     }
 }
 

@@ -4,7 +4,9 @@
 //!
 //! `search.rs` has the variables that select seeds.
 
-use crate::cluster::{self, ArchivePlan, Lie, Plan, Report, Sim};
+use testing::Rng;
+
+use crate::cluster::{self, ArchivePlan, Interlude, InterludeKind, Lie, Plan, Report, Sim};
 use crate::search::{catch, number, run_many};
 
 /// The fewest seeds of a run. With fewer, some faults may not occur.
@@ -66,6 +68,8 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.reauthorized_jwts > seeds / 10, "also those with a JWT");
     assert!(total.leases > seeds / 4, "leases were granted");
     assert!(total.renewals > 5 * seeds, "and kept alive");
+    assert!(total.idle_restarts > seeds / 8, "idle clusters restarted");
+    assert!(total.clock_checks > 10 * seeds, "leaders served for longer than their pause");
     assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
     assert!(total.outdated > 0, "and old programs were refused");
     assert!(rotten > seeds / 8, "disks were damaged");
@@ -130,7 +134,7 @@ fn hostile(seed: u64) -> Plan {
     (plan.rot, plan.set_backs, plan.io_faults) = (false, false, false);
     (plan.members, plan.wipes, plan.transfers) = (false, false, false);
     (plan.managed, plan.copies) = (false, false);
-    plan.chaos_us = 10_000_000;
+    (plan.chaos_us, plan.interlude) = (10_000_000, None);
     plan
 }
 
@@ -194,6 +198,9 @@ const BUGS: &[&str] = &[
     "ack_before_sync",
     "ack_damaged",
     "ca_key_lost_for_good",
+    "clock_catches_up",
+    "clock_keeps_lost_time",
+    "clock_stops",
     "confirm_without_ca_key",
     "copy_accepted",
     "copy_starts_again",
@@ -247,6 +254,14 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
     let mut plan = hostile(seed);
     match bug {
         "ack_before_sync" | "forget_vote" => {}
+        // With equal clocks, every gain shows.
+        "clock_catches_up" | "clock_keeps_lost_time" | "clock_stops" => {
+            let is_idle = bug == "clock_keeps_lost_time";
+            let kind = if is_idle { InterludeKind::Idle } else { InterludeKind::Congested };
+            plan.interlude = Some(Interlude::draw(kind, &mut Rng::new(seed)));
+            (plan.skewed, plan.transfers, plan.clients) = (false, is_idle, 2);
+            (plan.faults.biased, plan.faults.every_us) = (0, 3_000_000);
+        }
         "failed_batch_dropped" => plan.io_faults = true,
         "ack_damaged" | "vote_in_amnesia" => plan.rot = true,
         // Leaders that are cut off and go on, with clients on both sides, and few other faults.

@@ -85,6 +85,7 @@ impl Plan {
         };
         let mut plan = Self { archive: Some(archive), ..Self::of(seed) };
         plan.clients = rng.below(3);
+        plan.interlude = None;
         plan.commands = false;
         plan.revocations = false;
         plan.managed = false;

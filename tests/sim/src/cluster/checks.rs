@@ -31,6 +31,7 @@ impl Sim {
         let (raft, id) = (core.raft(), it.id);
         let term = raft.term().0;
         self.report.trace = fold(self.report.trace, &[self.now, id.0, term, core.applied().0]);
+        self.time.note_last(raft.last(), self.now);
         if raft.is_leader() {
             let us = (id, it.incarnation);
             let leader = *self.leaders.entry(term).or_insert(us);
@@ -76,6 +77,7 @@ impl Sim {
         self.check_committed(node)?;
         if has_advanced {
             self.check_with_model(node)?;
+            self.check_clock_runs(node)?;
         }
         if newly_leads {
             self.check_complete(node)?;

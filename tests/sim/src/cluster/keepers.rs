@@ -22,6 +22,14 @@ pub(super) struct Keeper {
     next_node: usize,
     /// The token of its lock.
     token: Option<u64>,
+    /// When it abandoned its earlier lease and lock. The next ones are named after this time.
+    since_us: u64,
+}
+
+impl Keeper {
+    fn lock_name(&self) -> Bytes {
+        format!("kept{}", self.since_us).into()
+    }
 }
 
 impl Sim {
@@ -30,6 +38,11 @@ impl Sim {
         for keeper in 0..self.keepers.len() {
             self.later(1_000_000, Happening::Keep { keeper });
         }
+    }
+
+    /// The keepers let their leases expire, and will ask for new ones.
+    pub(super) fn abandon_leases(&mut self) {
+        self.keepers.fill(Keeper { since_us: self.now, ..Keeper::default() });
     }
 
     /// Sends the next request of a keeper: for a lease, for its renewal, or for the lock.
@@ -46,10 +59,12 @@ impl Sim {
         self.later(if is_due { PAUSE_US } else { PAUSE_US * 3 }, Happening::Keep { keeper });
         let command = match kept {
             // Nobody else asks for this id. A repetition is told that the lease exists.
-            Keeper { lease: 0, .. } => Command::Grant { id: 1_000_001 + keeper as u64, ttl_ms },
+            Keeper { lease: 0, since_us, .. } => {
+                Command::Grant { id: 1_000_001 + since_us + keeper as u64, ttl_ms }
+            }
             // Asking for the lock does not renew the lease.
             Keeper { token: None, lease, .. } if keeper == 0 && !is_due => {
-                let (name, owner) = (Bytes::from_static(b"kept"), String::new());
+                let (name, owner) = (kept.lock_name(), String::new());
                 Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
             }
             // The other leases do not exist.
@@ -68,6 +83,9 @@ impl Sim {
         let ttl_ms = TTLS_MS[keeper];
         let renewed = if keeper == 0 { &[None, Some(ttl_ms), None][..] } else { &[Some(ttl_ms)] };
         let it = &mut self.keepers[keeper];
+        if sent_us <= it.since_us {
+            return;
+        }
         match &applied {
             Applied::Granted(granted) => {
                 (it.lease, it.renewed_us) = (granted.id, it.renewed_us.max(sent_us));
@@ -105,7 +123,8 @@ impl Sim {
         }) {
             return Err(Violation(format!("{it:?} has more than its time to live left")));
         }
-        let holder = view.lock(b"kept", 0).ok().flatten().map(|lock| lock.holder);
+        let holder =
+            view.lock(&self.keepers[0].lock_name(), 0).ok().flatten().map(|lock| lock.holder);
         match holder {
             Some(holder) if (holder.lease, holder.token) == (lease, token) => Ok(()),
             other => {

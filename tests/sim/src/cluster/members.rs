@@ -325,17 +325,22 @@ impl Sim {
         }
         let mut staged_chain = None;
         for index in self.committed + 1..=commit {
+            let core = self.nodes[node].core.as_ref().expect("it is checked");
             // A leader with a full disk commits entries that only the others have written.
             let Some((frames, _)) = core.log().frames(Index(index), Index(index), 0) else {
                 continue;
             };
             let entry = store::log::frame::decode(&frames[0]).expect("the log has verified it");
             staged_chain = (index == commit).then_some(entry.chain);
-            if entry.time_ms < self.time_ms {
-                let why = format!("entry {} is of {}", entry.id, entry.time_ms);
-                return Err(Violation(format!("{why}, an older one of {}", self.time_ms)));
+            self.check_entry_time(entry.id, entry.time_ms)?;
+            if entry.kind == EntryKind::Rules {
+                // The state would take a repetition for the end of an import.
+                let rules = Rules::decode(entry.payload).unwrap_or_default();
+                if rules <= std::mem::replace(&mut self.committed_rules, rules) {
+                    let why = format!("entry {} activates feature version {rules} again", entry.id);
+                    return Err(Violation(why));
+                }
             }
-            self.time_ms = entry.time_ms;
             if entry.kind == EntryKind::Config {
                 let config = wire::decode_membership(entry.payload)
                     .map_err(|error| Violation(format!("a configuration: {error}")))?;
@@ -350,6 +355,7 @@ impl Sim {
             }
         }
         self.committed = commit;
+        let core = self.nodes[node].core.as_ref().expect("it is checked");
         if !core.raft().is_leader() || self.plan.lies.is_some() {
             return Ok(());
         }

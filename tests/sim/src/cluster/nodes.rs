@@ -191,6 +191,7 @@ impl Sim {
         let it = &mut self.nodes[node];
         if let Some(core) = &it.core {
             it.lasting = Some(members::lasting(core));
+            self.time.note_last(core.raft().last(), self.now);
             // The turn in which a disk fails is not checked.
             it.acked = it.acked.filter(|acked| checks::is_in_log(core, *acked));
         }
@@ -424,7 +425,7 @@ impl Sim {
             // Rival candidates in one term need requests that take their time.
             let vote = packet.channel == Channel::Vote && self.chaos;
             let extra = if vote { extra.max(15_000) } else { extra };
-            let delay = 100 + self.rng.below(extra);
+            let delay = 100 + self.rng.below(extra) + self.congestion_us();
             self.later(
                 delay,
                 Happening::Deliver { node: to, bytes: bytes.clone(), origin: self.origin_of(from) },
