@@ -299,6 +299,9 @@ impl<'a> Indexes<'a> {
             | MetaPrefix::OldestRevision
             | MetaPrefix::OwnSince
             | MetaPrefix::Imported => require(rest.is_empty() && value.len() == size_of::<u64>())?,
+            MetaPrefix::TermStarts => {
+                require(rest.is_empty() && super::landmarks::decode(value).is_ok())?
+            }
             MetaPrefix::Catalog => require(!rest.is_empty())?,
             MetaPrefix::Deletion => require(is_deletion(key, value))?,
             MetaPrefix::QuotaSummary => require(rest.is_empty() && matches!(value, [0 | 1]))?,

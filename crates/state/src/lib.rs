@@ -30,6 +30,7 @@ mod history;
 mod idempotency;
 mod index_check;
 mod keys;
+mod landmarks;
 mod leases;
 mod limits;
 mod lookups;
@@ -73,6 +74,7 @@ pub use keys::meter::{Cost, Meter, Stopped};
 pub use keys::range::Range;
 pub use keys::txn::{ANSWER_MAX, WHOLE_MAX, read};
 pub use keys::txn_check::BadTxn;
+pub use landmarks::{Landmark, Landmarks, forget_terms};
 pub use leases::Lease;
 pub use leases::claims::Claim;
 pub use limits::Limits;
@@ -216,9 +218,14 @@ fn apply_decoded(
                 entry.payload.get(1..).unwrap_or_default(),
                 limits,
             )?;
+            landmarks::record(txn, entry, limits)?;
             None
         }
-        EntryKind::Noop | EntryKind::Expire => None,
+        EntryKind::Noop => {
+            landmarks::record(txn, entry, limits)?;
+            None
+        }
+        EntryKind::Expire => None,
     };
     let state = txn.state_mut();
     (state.applied, state.chain) = (entry.id, entry.chain);

@@ -27,6 +27,8 @@ pub(super) enum MetaPrefix {
     Quota = b'Q',
     /// The high-water mark of compactions: see `marks.rs`.
     OldestRevision = b'R',
+    /// Where the recent terms began: see `landmarks.rs`.
+    TermStarts = b'T',
     /// The revision since which this cluster has made every change: see `marks.rs`.
     OwnSince = b'W',
     /// Who pays for a lease or claim: see `leases/allowance.rs`.
@@ -43,7 +45,7 @@ pub(super) enum MetaPrefix {
 
 impl MetaPrefix {
     /// A prefix that is missing here makes the index check report its keys as unknown.
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Alarms,
         Self::Catalog,
         Self::Deletion,
@@ -54,6 +56,7 @@ impl MetaPrefix {
         Self::QuotaSummary,
         Self::Quota,
         Self::OldestRevision,
+        Self::TermStarts,
         Self::OwnSince,
         Self::Charge,
         Self::LockHolder,

@@ -23,6 +23,7 @@
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
 //! | 10 | 0.7.0 | the roster stores who vouched for each member's key; a JWT belongs to the oldest issuer that has a binding for it |
 //! | 11 | 0.8.0 | heartbeats and their replies carry progress reports; the state records where its own revisions begin (`marks.rs`); increments |
+//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`) |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -125,6 +126,8 @@ pub const INCREMENTS: Rules = Rules(11);
 pub const LEASE_QUEUE: Rules = Rules(12);
 /// Sweeps carry [`crate::Sweep::idempotency_min_ms`].
 pub const YOUNG_OUTCOMES: Rules = Rules(12);
+/// The state records where recent terms began, and a leader's first entry names its process.
+pub const TERM_STARTS: Rules = Rules(12);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

@@ -14,7 +14,7 @@
 //! | `Session` | 1, revision | the idempotency key |
 //! | `Session` | 3, owner, 0, revision | the same, if it has an owner |
 //! | `Session` | 2, owner | how many bytes its outcomes take |
-//! | `Meta` | a prefix of `meta_prefix.rs`, ... | leases, locks, deletions, quotas, alarms, marks and the catalog |
+//! | `Meta` | a prefix of `meta_prefix.rs`, ... | leases, locks, deletions, quotas, alarms, marks, recent terms and the catalog |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 

@@ -15,8 +15,8 @@ fn start_without_database(lab: &mut Lab, id: u64) {
     assert!(lab.nodes[&id].core.is_rebuilding());
 }
 
-/// Node 1 has lost its database, and has led, because node 2 lacked an entry. Node 3 is down.
-fn led_without_database() -> Lab {
+#[test]
+fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
     let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
     lab.write_much(1, &[1, 2, 3]);
     // Nodes 1 and 3 have the last entries, and node 2 does not.
@@ -29,12 +29,6 @@ fn led_without_database() -> Lab {
     lab.no_entries.clear();
     start_without_database(&mut lab, 1);
     lab.go_on(&[1, 2], 600);
-    lab
-}
-
-#[test]
-fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {
-    let mut lab = led_without_database();
     assert!(lab.leads(2), "it has a database, and now the whole log");
     assert_eq!(lab.get(2, "last").as_deref(), Some("kept"));
     assert!(!lab.nodes[&1].core.is_rebuilding(), "it got a database");
@@ -78,7 +72,17 @@ fn a_voter_with_only_a_lost_snapshot_does_not_restart_the_clock() {
 /// second activation for the end of an import, and let no earlier watch resume.
 #[test]
 fn a_voter_without_a_database_activates_no_feature_version() {
-    let lab = led_without_database();
+    let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+    lab.write_much(1, &[1, 2, 3]);
+    // Only node 1 has the last entry, and the others cannot elect each other.
+    lab.put(1, "last", "kept");
+    lab.net.clear();
+    lab.cut(2, &[3]);
+    lab.crash(1);
+    start_without_database(&mut lab, 1);
+    lab.go_on(&[1, 2, 3], 600);
+    assert_eq!(lab.get(2, "last").as_deref(), Some("kept"), "node 1 has led");
+
     let log = lab.nodes[&2].core.log();
     let entries = (log.first().0..=log.written().index.0).map(|at| log.reader().entry(Index(at)));
     let kinds: Vec<EntryKind> = entries.map(|it| it.expect("it is in the log").kind).collect();

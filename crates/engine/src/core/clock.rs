@@ -14,8 +14,16 @@
 //! * Only entries store it. If something can expire, an idle cluster writes one every few minutes
 //!   (`sweep.rs`), and whenever a node shuts down.
 //!
-//! The time of an entry may be ahead of that by one step. If the entry is never committed, the
-//! clock of its leader may stay ahead by that much. A new leader waits at least as long.
+//! **Along a log, the time never falls, and never advances faster than the leaders' own clocks.**
+//! Otherwise a lease would end early. Two rules ensure the second part:
+//!
+//! * The leader's count lags by a round trip, and would catch up when round trips shrink. So it
+//!   never exceeds the time of the leader's last entry plus the time since then.
+//! * A restarted leader continues from its last entry, which loses the idle time that others have
+//!   counted. So counts of different terms cannot be compared. A node shows that of the newest
+//!   leader, even if it is earlier, and a new leader continues that of its last entry's term.
+//!
+//! An entry may be ahead of the time that was served by one step. A new leader waits at least as long.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,12 +35,38 @@ const GRACE_US: u64 = 2_000_000;
 /// How long the clock has to run between two such pauses.
 const GRACE_EVERY_US: u64 = 10_000_000;
 
+/// A time on the clock of one term's leader.
+#[derive(Clone, Copy, Debug, Default)]
+struct Reading {
+    term: Term,
+    us: u64,
+}
+
+impl Reading {
+    fn new(term: Term, time_ms: u64) -> Self {
+        Self { term, us: time_ms.saturating_mul(1000) }
+    }
+}
+
+/// What a leader knows about its term, in local monotonic time.
+#[derive(Clone, Copy, Debug)]
+struct Leading {
+    /// When it created its last entry.
+    entry_at_us: u64,
+    /// Up to when it has counted, or until when it pauses. `None` while it does not serve.
+    until_us: Option<u64>,
+}
+
 #[derive(Debug)]
 pub(super) struct ReplicatedClock {
-    /// The time that was counted, in microseconds.
-    counted_us: u64,
-    /// The term that this node leads, and the local monotonic time up to which it has counted.
-    leading: Option<(Term, u64)>,
+    /// The count of the newest leader, which may be this node.
+    counted: Reading,
+    /// The newest entry, staged or written.
+    last_entry: Reading,
+    /// The count of that entry's term, once a newer leader has replaced it in `counted`.
+    replaced: Reading,
+    /// Set from this node's first entry as a leader until it hears of a newer leader.
+    leading: Option<Leading>,
     /// The newest term in which this node has seen a leader, and how long that leader pauses.
     pause: Option<(Term, u64)>,
     /// The counted time at the last long pause that this node has seen since its start.
@@ -43,16 +77,19 @@ pub(super) struct ReplicatedClock {
 }
 
 impl ReplicatedClock {
-    pub(super) fn new(time_ms: u64, step_max_us: u64) -> Self {
+    /// Starts at the term and time of the log's last entry.
+    pub(super) fn new((term, time_ms): (Term, u64), step_max_us: u64) -> Self {
         let mut clock = Self {
-            counted_us: 0,
+            counted: Reading::default(),
+            last_entry: Reading::default(),
+            replaced: Reading::default(),
             leading: None,
             pause: None,
             grace_at_us: None,
             step_max_us,
             published: Arc::default(),
         };
-        clock.hear(time_ms);
+        clock.note_last_entry((term, time_ms));
         clock
     }
 
@@ -62,24 +99,60 @@ impl ReplicatedClock {
     }
 
     pub(super) fn counted_ms(&self) -> u64 {
-        self.counted_us / 1000
+        self.counted.us / 1000
+    }
+
+    pub(super) fn last_entry_ms(&self) -> u64 {
+        self.last_entry.us / 1000
     }
 
     /// Is this node the leader, and does the clock run?
     pub(super) fn is_running(&self, now_us: u64) -> bool {
-        self.leading.is_some_and(|(_, until_us)| until_us <= now_us)
+        self.leading.and_then(|it| it.until_us).is_some_and(|until_us| until_us <= now_us)
     }
 
-    /// Advances the clock to a time received from another leader.
-    pub(super) fn hear(&mut self, time_ms: u64) {
-        self.counted_us = self.counted_us.max(time_ms.saturating_mul(1000));
+    /// Takes a time from the leader of `term`.
+    pub(super) fn hear(&mut self, term: Term, time_ms: u64) {
+        let heard = Reading::new(term, time_ms);
+        if term > self.counted.term {
+            self.begin_term(heard);
+        } else if term == self.counted.term {
+            self.counted.us = self.counted.us.max(heard.us);
+        }
         self.publish();
     }
 
-    /// Forgets the counted time, so that [`Self::hear`] accepts an earlier one.
-    pub(super) fn reset(&mut self) {
-        self.counted_us = 0;
-        self.grace_at_us = None;
+    fn begin_term(&mut self, first: Reading) {
+        if self.counted.term == self.last_entry.term {
+            self.replaced = self.counted;
+        }
+        // Going back does not change how long the clock has run since the last long pause.
+        let lost_us = self.counted.us.saturating_sub(first.us);
+        self.grace_at_us = self.grace_at_us.map(|at_us| at_us.saturating_sub(lost_us));
+        self.counted = first;
+        self.leading = None;
+    }
+
+    /// Records the term and time of the entry with which the log now ends, which this node has
+    /// received. It may have replaced later ones.
+    pub(super) fn note_last_entry(&mut self, (term, time_ms): (Term, u64)) {
+        self.last_entry = Reading::new(term, time_ms);
+        self.hear(term, time_ms);
+    }
+
+    /// Makes this node the leader of `term`. A new cluster's clock starts at `wall_ms`: any value
+    /// works, but that one is easier to read.
+    pub(super) fn lead(&mut self, term: Term, now_us: u64, wall_ms: u64) {
+        let last = self.last_entry;
+        let counts = [self.counted, self.replaced].into_iter().filter(|it| it.term == last.term);
+        let first = match counts.map(|it| it.us).fold(last.us, u64::max) {
+            0 => Reading::new(term, wall_ms),
+            us => Reading { term, us },
+        };
+        self.begin_term(first);
+        self.last_entry = first;
+        self.leading = Some(Leading { entry_at_us: now_us, until_us: None });
+        self.publish();
     }
 
     /// Records that this term has a leader, and returns how long it pauses the clock. Followers do
@@ -88,37 +161,55 @@ impl ReplicatedClock {
         if let Some((_, pause_us)) = self.pause.filter(|(known, _)| *known == term) {
             return pause_us;
         }
-        let is_long = self.grace_at_us.is_none_or(|at| self.counted_us - at >= GRACE_EVERY_US);
+        let is_long = self.grace_at_us.is_none_or(|at| self.counted.us >= at + GRACE_EVERY_US);
         // The first leader that a node sees may have been elected long ago.
         if is_long && self.pause.is_some() {
-            self.grace_at_us = Some(self.counted_us);
+            self.grace_at_us = Some(self.counted.us);
         }
         let pause_us = if is_long { GRACE_US.max(self.step_max_us) } else { self.step_max_us };
         self.pause.insert((term, pause_us)).1
     }
 
     /// Advances the clock up to `served_until_us`, the last time a quorum was known to be
-    /// reachable. `None` means that this node is not the leader.
-    pub(super) fn count(&mut self, term: Term, served_until_us: Option<u64>) {
-        let Some(served_us) = served_until_us else {
-            self.leading = None;
-            return;
-        };
-        let until_us = match self.leading {
-            Some((led, until_us)) if led == term => until_us,
-            Some(_) | None => served_us.saturating_add(self.note_leader(term)),
-        };
-        let step_us = served_us.saturating_sub(until_us).min(self.step_max_us);
-        self.counted_us = self.counted_us.saturating_add(step_us);
-        self.leading = Some((term, until_us.max(served_us)));
+    /// reachable. `None` means that this node does not serve as the leader.
+    pub(super) fn count(&mut self, served_until_us: Option<u64>, now_us: u64) {
+        let Some(mut leading) = self.leading else { return };
+        leading.until_us = served_until_us.map(|served_us| {
+            let until_us = leading
+                .until_us
+                .unwrap_or_else(|| served_us.saturating_add(self.note_leader(self.counted.term)));
+            self.counted.us = self.advanced(served_us.saturating_sub(until_us), leading, now_us);
+            until_us.max(served_us)
+        });
+        self.leading = Some(leading);
         self.publish();
     }
 
-    /// The time for an entry of this leader, in milliseconds. The time since the last step counts
-    /// too: if the entry is committed, a quorum was reachable.
+    /// The count after a step of `step_us`, as far as the limits allow.
+    fn advanced(&self, step_us: u64, leading: Leading, now_us: u64) -> u64 {
+        let since_entry_us = now_us.saturating_sub(leading.entry_at_us);
+        let ceiling_us = self.last_entry.us.saturating_add(since_entry_us);
+        self.counted.us.saturating_add(step_us.min(self.step_max_us)).min(ceiling_us)
+    }
+
+    /// The time that an entry of this leader would get, in milliseconds.
     pub(super) fn for_entry(&self, now_us: u64) -> u64 {
-        let since_us = self.leading.map_or(0, |(_, until_us)| now_us.saturating_sub(until_us));
-        self.counted_us.saturating_add(since_us.min(self.step_max_us)) / 1000
+        self.entry_us(now_us) / 1000
+    }
+
+    /// The time since the last step counts too: if the entry is committed, a quorum was reachable.
+    fn entry_us(&self, now_us: u64) -> u64 {
+        let Some(leading) = self.leading else { return self.last_entry.us };
+        let since_us = leading.until_us.map_or(0, |until_us| now_us.saturating_sub(until_us));
+        self.advanced(since_us, leading, now_us).max(self.last_entry.us)
+    }
+
+    /// Records that this leader creates entries now, and returns their time in milliseconds.
+    pub(super) fn stamp(&mut self, now_us: u64) -> u64 {
+        self.last_entry.us = self.entry_us(now_us);
+        let leading = self.leading.as_mut().expect("only a leader creates entries");
+        leading.entry_at_us = now_us;
+        self.last_entry_ms()
     }
 
     fn publish(&self) {
@@ -132,11 +223,17 @@ mod tests {
 
     const STEP: u64 = 500_000;
 
-    /// A leader that has served since `start`, and whose clock runs.
+    /// A quorum has answered without delay.
+    fn serve(clock: &mut ReplicatedClock, now_us: u64) {
+        clock.count(Some(now_us), now_us);
+    }
+
+    /// The leader of term 2, which has served since `start`, and whose clock runs.
     fn running(start: u64) -> ReplicatedClock {
-        let mut clock = ReplicatedClock::new(1000, STEP);
-        clock.count(Term(1), Some(start - GRACE_US));
-        clock.count(Term(1), Some(start));
+        let mut clock = ReplicatedClock::new((Term(1), 1000), STEP);
+        clock.lead(Term(2), start - GRACE_US, 0);
+        serve(&mut clock, start - GRACE_US);
+        serve(&mut clock, start);
         assert_eq!((clock.counted_ms(), clock.is_running(start)), (1000, true));
         clock
     }
@@ -144,12 +241,12 @@ mod tests {
     #[test]
     fn it_counts_while_a_majority_answers() {
         let mut clock = running(10_000_000);
-        clock.count(Term(1), Some(10_100_000));
+        serve(&mut clock, 10_100_000);
         assert_eq!(clock.counted_ms(), 1100);
-        assert_eq!(clock.for_entry(10_130_000), 1130);
-        clock.count(Term(1), Some(10_100_000));
+        assert_eq!(clock.stamp(10_130_000), 1130);
+        clock.count(Some(10_100_000), 10_150_000);
         assert_eq!(clock.counted_ms(), 1100, "nobody has answered since");
-        clock.count(Term(1), Some(10_200_000));
+        serve(&mut clock, 10_200_000);
         assert_eq!((clock.counted_ms(), clock.published().load(Ordering::Relaxed)), (1200, 1200));
     }
 
@@ -158,33 +255,62 @@ mod tests {
         let mut clock = running(10_000_000);
         let week = 7 * 86_400_000_000;
         assert_eq!(clock.for_entry(10_000_000 + week), 1500);
-        clock.count(Term(1), Some(10_000_000 + week));
+        serve(&mut clock, 10_000_000 + week);
         assert_eq!((clock.counted_ms(), clock.for_entry(10_000_000 + week)), (1500, 1500));
     }
 
     #[test]
     fn a_new_leader_goes_on_after_two_seconds() {
         let mut clock = running(10_000_000);
-        clock.count(Term(1), None);
-        clock.hear(7000);
-        clock.hear(6000);
+        clock.note_last_entry((Term(3), 1000));
+        clock.hear(Term(3), 7000);
+        clock.hear(Term(3), 6000);
         let start = 50_000_000;
-        clock.count(Term(3), Some(start));
+        clock.lead(Term(4), start, 0);
+        serve(&mut clock, start);
         assert!(!clock.is_running(start));
-        clock.count(Term(3), Some(start + GRACE_US - 1));
+        serve(&mut clock, start + GRACE_US - 1);
         assert_eq!((clock.counted_ms(), clock.for_entry(start + GRACE_US - 1)), (7000, 7000));
-        clock.count(Term(3), Some(start + GRACE_US + 3000));
+        serve(&mut clock, start + GRACE_US + 3000);
         assert_eq!(clock.counted_ms(), 7003);
+    }
+
+    #[test]
+    fn a_new_leader_continues_the_count_of_its_last_entrys_term() {
+        // The node has an entry of term 2 at 1000, and has heard 9000 in that term. Then it gets a
+        // heartbeat of term 5, and perhaps other entries.
+        for (heartbeat_ms, entry, first_ms) in [
+            (3000, None, 9000),
+            (20_000, None, 9000),
+            (3000, Some((5, 2000)), 3000),
+            (3000, Some((5, 3400)), 3400),
+            (20_000, Some((4, 2000)), 2000),
+            (20_000, Some((1, 500)), 500),
+        ] {
+            let mut clock = ReplicatedClock::new((Term(2), 1000), STEP);
+            clock.hear(Term(2), 9000);
+            clock.hear(Term(5), heartbeat_ms);
+            clock.hear(Term(2), 30_000);
+            assert_eq!(clock.counted_ms(), heartbeat_ms);
+            if let Some((term, time_ms)) = entry {
+                clock.note_last_entry((Term(term), time_ms));
+            }
+            clock.lead(Term(6), 0, 77_000);
+            assert_eq!(clock.stamp(0), first_ms, "{heartbeat_ms}, {entry:?}");
+        }
     }
 
     #[test]
     fn a_long_pause_needs_ten_seconds_since_the_last_one() {
         let mut clock = running(10_000_000);
-        let pauses = [(2, 2000), (3, 2000), (4, 11_999), (5, 12_000), (5, 30_000), (6, 30_000)]
+        let pauses = [(3, 2000), (4, 2000), (5, 11_999), (6, 12_000), (6, 30_000), (7, 30_000)]
             .map(|(term, time_ms)| {
-                clock.hear(time_ms);
+                clock.hear(Term(term), time_ms);
                 clock.note_leader(Term(term))
             });
         assert_eq!(pauses, [GRACE_US, STEP, STEP, GRACE_US, GRACE_US, GRACE_US]);
+        clock.hear(Term(7), 40_000);
+        clock.hear(Term(8), 31_000);
+        assert_eq!(clock.note_leader(Term(8)), GRACE_US, "it has run, although that time is lost");
     }
 }

@@ -9,12 +9,13 @@
 
 use std::path::Path;
 
-use super::Core;
 use super::full_disk::Work;
+use super::{Core, last_entry_time};
 use crate::messages::{Actions, Answer, Arrived, Garbage};
 use crate::write::WriteError;
 use raft::message::Input;
 use raft::types::{Index, LogId};
+use state::Landmarks;
 use store::db::discard;
 use store::{Db, PendingInstall, StoreError, unless_full};
 use wire::Resource;
@@ -78,7 +79,6 @@ impl<W> Core<W> {
         let Arrived { waiter, meta, .. } = arrived;
         let is_newer = std::mem::take(&mut self.is_installing);
         if is_newer {
-            self.forget_uncommitted_start_time();
             self.commit = self.commit.max(last.index);
         }
         self.continue_after(last, actions)?;
@@ -101,12 +101,19 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<bool, StoreError> {
         let Arrived { from, term, ref meta, ref path, .. } = *arrived;
-        match unless_full(self.db.prepare_install(path)) {
-            Ok(Some(applied)) if applied == meta.last => {}
+        let theirs = match unless_full(self.db.prepare_install(path, Landmarks::of)) {
+            Ok(Some(theirs)) if theirs.last.id == meta.last => theirs,
             // A full disk has removed the file, or a defragmentation has reused the name of a salvaged
             // one while it waited. The sender tries again.
             Ok(_) | Err(StoreError::Corrupt { .. }) => return Ok(false),
             Err(error) => return Err(error),
+        };
+        if self.own_replaced().is_some() {
+            return Ok(false);
+        }
+        if let Some((first, last)) = self.conflicting_snapshot(term, &theirs) {
+            self.end_replaced(first, last, actions);
+            return Ok(false);
         }
         if self.health.stateless && meta.last.index <= self.raft.commit() {
             // It replaces a lost database, and the log continues from it, so Raft has nothing to
@@ -145,8 +152,7 @@ impl<W> Core<W> {
     fn continue_after(&mut self, last: LogId, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.applied = last.index;
         self.health.database_installed();
-        self.time_ms = self.time_ms.max(self.db.state().time_ms);
-        self.clock.hear(self.time_ms);
+        self.clock.note_last_entry(last_entry_time(&self.log, &self.db));
         self.note_members()?;
         actions.measured.installed = true;
         self.answer_skipped(last.index, actions);

@@ -94,7 +94,7 @@ use raft::Raft;
 use raft::message::{
     Append, AppendSource, Effects, Input, IoToken, Message, ReadOutcome, Refusal, Replicate,
 };
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules};
+use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
 use state::{Limits, Sweep};
 use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError, unless_full};
@@ -221,8 +221,6 @@ pub struct Core<W> {
     clock: ReplicatedClock,
     /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
-    /// The time of the newest entry, staged or written.
-    time_ms: u64,
     health: Health,
     readiness: Readiness,
     progress: progress::Progress,
@@ -243,11 +241,17 @@ pub struct Core<W> {
     authors: events::Authors,
 }
 
+/// The term and time of the last written entry. If the log is empty or that entry is corrupt, the
+/// time is that of the database.
+fn last_entry_time(log: &Log, db: &Db) -> (Term, u64) {
+    let last = log.written();
+    (last.term, log.reader().entry(last.index).map_or(db.state().time_ms, |entry| entry.time_ms))
+}
+
 impl<W> Core<W> {
     /// Makes a node from files that [`super::open()`] has opened and made consistent.
     pub fn new(parts: Parts, options: CoreOptions) -> Self {
         let Parts { us, raft, log, db, disk, lost } = parts;
-        let time_ms = db.state().time_ms;
         let stateless = db.state().applied.index.next() < log.first();
         let applied = db.state().applied.index.max(log.first().prev());
         // A database that is being rebuilt must not answer reads before it has caught up with the
@@ -264,7 +268,7 @@ impl<W> Core<W> {
         let health = Health::new(stateless, rebuild_to);
         Self {
             leader_ahead_ms: 0,
-            clock: ReplicatedClock::new(time_ms, options.clock_step_us),
+            clock: ReplicatedClock::new(last_entry_time(&log, &db), options.clock_step_us),
             spare_at_tick: 0,
             disk_space: full_disk::DiskSpace::default(),
             displacement: None,
@@ -320,7 +324,6 @@ impl<W> Core<W> {
             readable: Vec::new(),
             arrived: None,
             is_installing: false,
-            time_ms,
         }
     }
 
@@ -486,7 +489,7 @@ impl<W> Core<W> {
         self.expire_page_reads();
         self.detect_silent_peers(actions);
         self.detect_stalled_learners(actions);
-        self.clock.count(self.raft.term(), self.served_until());
+        self.clock.count(self.served_until(), self.now.mono_us);
         self.record_members(actions)?;
         self.announce_address(actions);
         self.begin_rules_when_due(actions)?;
@@ -763,58 +766,50 @@ impl<W> Core<W> {
         frames: &Verified<'_>,
         (kind, payloads): (EntryKind, &[Bytes]),
     ) -> Result<(), StoreError> {
-        // Entries carry the replicated clock. It must not go back along the log.
-        self.time_ms = self.time_ms.max(self.clock.for_entry(self.now.mono_us));
         let first = LogId { term: append.term, index: append.first };
+        let now_us = self.now.mono_us;
         match append.source {
             AppendSource::Noop => {
-                // After a restart, the log may contain entries newer than the last applied one.
-                let before = self.reader.entry(append.first.prev());
-                self.time_ms = self.time_ms.max(before.map_or(0, |entry| entry.time_ms));
-                if self.time_ms == 0 {
-                    // A new cluster. Any start value works, but wall-clock time is easier to read.
-                    self.time_ms = self.now.wall_ms;
+                // The last entry may have been corrupt when this node started.
+                if let Some(last) = self.reader.entry(append.first.prev()) {
+                    self.clock.note_last_entry((last.id.term, last.time_ms));
                 }
-                self.clock.hear(self.time_ms);
-                // The content of a new leader's first entry does not matter, so that entry can
-                // begin the next rules if there are any.
-                match self.next_rules() {
-                    Some(rules) => {
-                        let payload = self.rules_payload(rules);
-                        self.log.stage_own(first, EntryKind::Rules, &payload, self.time_ms);
-                    }
-                    None => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
-                }
+                self.clock.lead(append.term, now_us, self.now.wall_ms);
+                let (kind, payload) = self.first_entry_of_term();
+                self.log.stage_own(first, kind, &payload, self.clock.stamp(now_us));
             }
             AppendSource::Evidence => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
             AppendSource::Config => {
                 let config = self.config_payload(append.first);
-                self.log.stage_own(first, EntryKind::Config, &config, self.time_ms);
+                self.log.stage_own(first, EntryKind::Config, &config, self.clock.stamp(now_us));
             }
             AppendSource::Proposed => {
+                let time_ms = self.clock.stamp(now_us);
                 for (index, payload) in (append.first.0..=append.last.0).zip(payloads) {
                     let id = LogId { term: append.term, index: Index(index) };
-                    self.log.stage_own(id, kind, payload, self.time_ms);
+                    self.log.stage_own(id, kind, payload, time_ms);
                 }
             }
             AppendSource::Received => {
                 self.log.stage_frames(append.first, frames)?;
-                self.forget_uncommitted_start_time();
-                self.time_ms = self.time_ms.max(frames.frames().last().map_or(0, |it| it.time_ms));
-                self.clock.hear(self.time_ms);
+                if let Some(last) = frames.frames().last() {
+                    self.clock.note_last_entry((last.id.term, last.time_ms));
+                }
             }
         }
         Ok(())
     }
 
-    /// Call before taking the time from a leader's entries or snapshot. Until the first entry is
-    /// committed, each leader may start the clock at its own wall-clock time. A node that kept a
-    /// later start would make the clock jump, and expire all leases, once it leads.
-    fn forget_uncommitted_start_time(&mut self) {
-        if self.applied == Index(0) {
-            self.time_ms = 0;
-            self.clock.reset();
+    /// Raft does not care what a new leader's first entry contains. So it begins the next rules if
+    /// there are any, and otherwise names this process: see `replaced.rs`.
+    fn first_entry_of_term(&self) -> (EntryKind, Vec<u8>) {
+        if let Some(rules) = self.next_rules() {
+            return (EntryKind::Rules, self.rules_payload(rules));
         }
+        if self.rules_after(self.raft.last().index) < state::rules::TERM_STARTS {
+            return (EntryKind::Noop, Vec::new());
+        }
+        (EntryKind::Noop, self.raft.config().seed.to_le_bytes().to_vec())
     }
 
     /// Handles a packet of a peer.
@@ -835,8 +830,12 @@ impl<W> Core<W> {
                 return self.receive_maintenance(from, message, frames, actions);
             }
         };
-        if let Some(clocks) = clocks.filter(|_| envelope.term >= self.raft.term()) {
-            self.clock.hear(clocks.time_ms);
+        // A leader keeps its own clock until Raft has made it step down.
+        if let Some(clocks) = clocks
+            && envelope.term >= self.raft.term()
+            && !self.raft.is_leader()
+        {
+            self.clock.hear(envelope.term, clocks.time_ms);
             self.clock.note_leader(envelope.term);
             self.leader_ahead_ms = clocks.wall_ms.cast_signed() - self.now.wall_ms.cast_signed();
         }

@@ -4,6 +4,11 @@
 //! So it exits and keeps its files (`StoreError::Replaced`). It cannot tell which side was rolled
 //! back, because either side can win an election.
 //!
+//! A follower compares the leader's entries with its log, or a snapshot's [`Landmarks`] with its log and
+//! its own landmarks. A rolled-back majority can reuse a term, so each leader's first entry contains a
+//! random number of its process. Only proof counts: a follower that is older than a snapshot's
+//! landmarks installs it.
+//!
 //! An operator may look at any node, so the follower notifies the others first, and does nothing else
 //! for about a second. Each of them raises an alarm, which names the node and the entries, and records
 //! them in a marker file beside its database. The alarm ends when an operator has removed the member or
@@ -17,6 +22,7 @@ use crate::data_dir::Marker;
 use crate::messages::{Actions, Replaced};
 use raft::message::EntryRun;
 use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
+use state::Landmarks;
 use store::disk::marker::read_marker;
 use store::log::frame::Verified;
 use store::{Db, Disk, StoreError};
@@ -86,7 +92,7 @@ impl<W> Core<W> {
         self.reports.open(self.raft.membership()).chain(self.own_replaced()).collect()
     }
 
-    fn own_replaced(&self) -> Option<Replaced> {
+    pub(super) fn own_replaced(&self) -> Option<Replaced> {
         let Some(Ending { cause: Cause::Replaced { first, last }, .. }) = self.ending else {
             return None;
         };
@@ -125,7 +131,34 @@ impl<W> Core<W> {
         other.map(|(first, _)| first)
     }
 
-    /// Starts the countdown to exit, for a result of [`Self::conflicting_entries`].
+    /// Like [`Self::conflicting_entries`], for a snapshot from the leader of `term`.
+    pub(super) fn conflicting_snapshot(
+        &self,
+        term: Term,
+        theirs: &Landmarks,
+    ) -> Option<(Index, Index)> {
+        if term < self.raft.term() {
+            return None; // Raft rejects the snapshot
+        }
+        let (terms, commit) = (self.raft.terms(), self.raft.commit());
+        // A corrupt database proves nothing, and the snapshot is its repair.
+        let applied = Landmarks::of(&self.db.published().snapshot()).ok();
+        let in_database = applied.and_then(|ours| ours.first_conflict(theirs));
+        let in_log = theirs.iter().filter(|it| match terms.at(it.id.index) {
+            Some(own) if own == it.id.term => {
+                self.log.chain_at(it.id.index).is_some_and(|chain| chain != it.chain)
+            }
+            Some(_) => it.id.index <= commit,
+            None => false,
+        });
+        let own = terms.runs().iter().copied().chain(terms.id_at(commit));
+        let of_other_terms = own.filter(|id| id.index <= commit && theirs.contradicts(*id));
+        let first = in_log.map(|it| it.id).chain(of_other_terms).map(|id| id.index);
+        let first = first.chain(in_database).min()?;
+        Some((first, commit.max(first)))
+    }
+
+    /// Starts the countdown to exit, for the entries that conflict with the leader's.
     pub(super) fn end_replaced(&mut self, first: Index, last: Index, actions: &mut Actions<W>) {
         self.begin_ending(Cause::Replaced { first, last });
         telemetry::log!(ERROR, %first, %last, "these entries differ from the leader's; notifying the other nodes and exiting");

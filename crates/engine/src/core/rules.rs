@@ -163,7 +163,8 @@ impl<W> Core<W> {
     /// The newest rules that this leader can begin now, if there are any.
     pub(super) fn next_rules(&self) -> Option<Rules> {
         let now = self.rules_after(self.raft.last().index);
-        if !self.raft.is_leader() || now >= self.us.rules {
+        // A leader without its database does not know the active rules, and must not repeat them.
+        if !self.raft.is_leader() || now >= self.us.rules || self.is_rebuilding() {
             return None;
         }
         let members = self.raft.membership().members();

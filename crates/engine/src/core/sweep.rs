@@ -163,10 +163,10 @@ impl<W> Core<W> {
         let idempotency_min_ms = self.outcome_min_ms();
         let sweep =
             Sweep { expire, young, history_bytes, idempotency_min_ms, ..self.options.sweep };
-        let now_ms = self.time_ms.max(self.clock.for_entry(now_us));
+        let now_ms = self.clock.for_entry(now_us);
         let snapshot = self.db.published().snapshot();
-        let saves_clock =
-            now_ms - self.time_ms >= CLOCK_INTERVAL_MS && snapshot.entries(Tree::Ttl) > 0;
+        let saves_clock = now_ms - self.clock.last_entry_ms() >= CLOCK_INTERVAL_MS
+            && snapshot.entries(Tree::Ttl) > 0;
         let overdue_ms = state::is_due(&snapshot, now_ms, &sweep).and_then(|is_due| {
             (is_due || saves_clock).then(|| state::overdue_ms(&snapshot, now_ms)).transpose()
         });

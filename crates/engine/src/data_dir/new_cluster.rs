@@ -34,6 +34,7 @@ impl Beginning {
             let mut txn = db.begin();
             *txn.state_mut() = state;
             state::begin_own_revisions(&mut txn)?;
+            state::forget_terms(&mut txn)?;
             txn.commit()?;
             checkpoint(&mut db)?;
         }

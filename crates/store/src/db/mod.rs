@@ -765,22 +765,28 @@ impl Db {
     /// # Errors
     /// As for [`Db::open`]. Until the rename, an error leaves the old database in place.
     pub fn install(&mut self, from: &Path) -> Result<Self, StoreError> {
-        self.prepare_install(from)?;
+        self.prepare_install(from, |_| Ok(()))?;
         self.finish_install(from)
     }
 
     /// The first half of [`Db::install`]: checks the file's identity, and gives it this database's
-    /// promise. Returns the file's last applied entry.
+    /// promise. Returns what `read` finds in the file's state.
     ///
     /// # Errors
     /// As for [`Db::open`]. On a full disk the file is removed.
-    pub fn prepare_install(&self, from: &Path) -> Result<LogId, StoreError> {
+    pub fn prepare_install<T>(
+        &self,
+        from: &Path,
+        read: impl FnOnce(&Snapshot) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let disk = &*self.disk;
         let absent = || corrupt(&from.display().to_string(), 0, "there is no such database");
         let prepare = || {
             let opened = open_file(disk, from, self.options.map_max, self.identity)?;
-            let applied = opened.ok_or_else(absent)?.durable.meta.state.applied;
-            promise::write(disk, from, self.promised).map(|()| applied)
+            let opened = opened.ok_or_else(absent)?;
+            let found = read(&Snapshot::at(opened.writer.map(), &opened.durable.meta))?;
+            drop(opened);
+            promise::write(disk, from, self.promised).map(|()| found)
         };
         prepare().map_err(|error| abandon(disk, from, error))
     }
