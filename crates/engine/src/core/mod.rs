@@ -778,7 +778,9 @@ impl<W> Core<W> {
                 let (kind, payload) = self.first_entry_of_term();
                 self.log.stage_own(first, kind, &payload, self.clock.stamp(now_us));
             }
-            AppendSource::Evidence => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
+            AppendSource::Evidence => {
+                self.log.stage_own(first, EntryKind::Noop, &[], self.clock.stamp(now_us));
+            }
             AppendSource::Config => {
                 let config = self.config_payload(append.first);
                 self.log.stage_own(first, EntryKind::Config, &config, self.clock.stamp(now_us));
