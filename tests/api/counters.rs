@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::process::{Cluster, Node, wait_for_newest_rules};
 use crate::support::programs::{code_and_text, mmapctl};
+use crate::support::released::held_at;
 use crate::tls::runtime;
 
 fn start(size: u64) -> Cluster {
@@ -136,7 +137,8 @@ fn bad_input_gets_its_reason_and_changes_nothing() {
 
 #[test]
 fn increments_wait_for_their_feature_version() {
-    let cluster = Cluster::start(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = held_at(8, 1);
+    cluster.start_all();
     for (path, body) in [("increment/n", ""), ("txn", r#"{"else":[{"increment":{"key":"n"}}]}"#)] {
         let (status, problem) =
             ask(&cluster.nodes[0], &format!("POST /v1/{path}?timeout=1s"), &[], body);

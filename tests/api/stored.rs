@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::auth::{ask, guarded};
 use crate::support::http::{Reply, Server};
-use crate::support::process::{Client, Cluster, wait_for_newest_rules};
+use crate::support::process::{Client, wait_for_newest_rules};
+use crate::support::released::held_at;
 use settings::Config;
 
 const AXIOS: (&str, &str) = ("Accept", "application/json, text/plain, */*");
@@ -181,14 +182,13 @@ fn a_cursor_needs_permission_for_its_prefix() {
     }
 }
 
-/// Nodes of the previous release must be able to continue the listing.
+/// Nodes of older releases must be able to continue the listing.
 #[test]
 fn a_cursor_has_a_prefix_only_with_its_feature_version() {
-    let cluster = Cluster::start(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = held_at(8, 1);
+    cluster.start_all();
     let mut client = cluster.nodes[0].client();
     fill(&mut client);
     assert_eq!(later_pages(&mut client, "", "&prefix=tmp/"), ["tmp/2", "tmp/3/x"]);
-    let rules = cluster.nodes[0].number("rules").expect("a feature version");
-    let leaves_prefix = later_pages(&mut client, "", "").contains(&"users/ann".to_owned());
-    assert_eq!(leaves_prefix, rules < u64::from(state::rules::CURSOR_PREFIX.0));
+    assert!(later_pages(&mut client, "", "").contains(&"users/ann".to_owned()));
 }

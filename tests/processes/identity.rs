@@ -117,8 +117,7 @@ fn a_held_upgrade_stores_nothing_that_older_members_would_ignore() {
 #[test]
 fn grants_add_up_only_after_a_held_upgrade_is_finalized() {
     default_timeouts();
-    let mut cluster = Cluster::new(1, "[cluster]\nhold_upgrade = true\n");
-    crate::upgrade::restore_version(8, &cluster.nodes[0].dir, &["--config", "node.toml"]);
+    let mut cluster = crate::support::released::held_at(8, 1);
     set_tokens(&mut cluster.nodes[0], &["admin"]);
     cluster.start_all();
     let node = &cluster.nodes[0];

@@ -24,6 +24,7 @@ use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 use support::process::{Cluster, Node, free_port, metric, wait};
 use support::programs::{MMAPD, isolated, mmapctl, mmapd};
+use support::released::{held_at, recorded, restore_version};
 use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
@@ -33,28 +34,13 @@ const NEWEST: u64 = state::RULES.0 as u64;
 const SHORT_LOG: &str =
     "[storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"64KiB\"\nlog_retain = \"0B\"\n";
 
-fn recorded() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
-}
-
-/// Gives a node a store of this feature version, which `cluster.hold_upgrade` then keeps. Version 6
-/// is an empty store of a held node of 0.4.0. Version 8 is a store of 0.5.0 with one key.
-pub(crate) fn restore_version(version: u8, dir: &Path, args: &[&str]) {
-    fs::create_dir_all(dir).expect("a directory");
-    let backup = recorded().join(format!("feature-version-{version}.backup"));
-    let output = mmapd(dir).arg("restore").arg(backup).args(args).output().expect("mmapd runs");
-    assert!(output.status.success(), "{output:?}");
-}
-
 pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
     restore_version(6, dir, args);
 }
 
 /// A cluster that holds feature version 6. It is not started yet.
 pub(crate) fn held_at_version_6(size: u64) -> Cluster {
-    let cluster = Cluster::new(size, "[cluster]\nhold_upgrade = true\n");
-    cluster.nodes.iter().for_each(|node| restore_version_6(&node.dir, &["--config", "node.toml"]));
-    cluster
+    held_at(6, size)
 }
 
 /// Answers by the path that was asked, of each store.

@@ -8,4 +8,5 @@ mod pauses;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod proxy;
+pub(crate) mod released;
 pub(crate) mod timing;

@@ -199,7 +199,7 @@ const HOLD: &str = "--config ../hold.toml";
 fn held_upgrade() -> Site {
     quick_elections();
     let site = Site::new();
-    crate::upgrade::restore_version(8, &site.path("0"), &[]);
+    crate::support::released::restore_version(8, &site.path("0"), &[]);
     site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
     let mut site = site.bootstrap(1, HOLD);
     site.start(1, &format!("join {} {HOLD}", site.join_token()));
