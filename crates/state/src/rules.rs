@@ -23,7 +23,7 @@
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
 //! | 10 | 0.7.0 | the roster stores who vouched for each member's key; a JWT belongs to the oldest issuer that has a binding for it |
 //! | 11 | 0.8.0 | heartbeats and their replies carry progress reports; the state records where its own revisions begin (`marks.rs`); increments |
-//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`) |
+//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`); leases have their own queue (`expiry.rs`); sweeps keep young outcomes |
 
 use xxhash_rust::xxh3::Xxh3;
 

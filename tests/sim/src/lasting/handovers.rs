@@ -2,7 +2,7 @@
 
 use engine::{Bottleneck, Event};
 use raft::types::NodeId;
-use state::PREVIOUS_RULES;
+use state::rules::PROGRESS_REPORTS;
 
 use super::each_seed;
 use super::world::{MS, SECOND, World};
@@ -189,7 +189,7 @@ fn a_voter_that_is_stopping_campaigns_only_as_the_last_resort() {
 #[test]
 fn before_reports_only_a_stalled_disk_moves_the_leader() {
     for old in [1, 3] {
-        let rules = |id| if id == old { PREVIOUS_RULES } else { state::RULES };
+        let rules = |id| if id == old { PROGRESS_REPORTS.prev() } else { state::RULES };
         let mut lab = Lab::of_programs(3, |_| Files::Lazy, rules);
         lab.elect(1, &[2, 3]);
         let mut world = World::of(1, lab);
