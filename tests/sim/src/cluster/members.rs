@@ -363,12 +363,19 @@ impl Sim {
         let (Some(chain), config) = (chain, core.raft().membership()) else {
             return Ok(());
         };
-        for set in [&config.voters, &config.outgoing] {
-            let having = set.iter().filter(|voter| self.has(**voter, config, commit, chain));
-            if !set.is_empty() && having.count() <= set.len() / 2 {
-                let why = format!("{id} takes {commit} as committed, which {set:?} do not hold");
-                return Err(Violation(why));
-            }
+        let is_held = |config: &Membership| {
+            [&config.voters, &config.outgoing].into_iter().all(|set| {
+                let having = set.iter().filter(|voter| self.has(**voter, config, commit, chain));
+                set.is_empty() || having.count() > set.len() / 2
+            })
+        };
+        // The acknowledgement that commits an entry may be the evidence for which a change has waited.
+        // The leader then appends another configuration later in the same turn.
+        let before_turn = self.nodes[node].config.as_ref();
+        let was_ruling = before_turn.filter(|it| *it == core.raft().membership_at(Index(commit)));
+        if !is_held(config) && !was_ruling.is_some_and(is_held) {
+            let why = format!("{id} takes {commit} as committed without a quorum of {config:?}");
+            return Err(Violation(why));
         }
         Ok(())
     }
