@@ -242,9 +242,9 @@ impl Sim {
         }
         self.model.check_results().map_err(Violation)?;
         self.record_history(&entries);
-        let view = View::new(snapshot);
+        let view = View::new(Arc::clone(&snapshot));
         self.check_applied_once(&view, &entries)?;
-        self.check_young_results(&view, &entries)?;
+        self.check_young_results(&snapshot, &entries)?;
         if self.model.applied < applied {
             return Ok(());
         }

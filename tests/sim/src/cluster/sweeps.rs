@@ -37,13 +37,36 @@ impl Plan {
 pub(super) struct SweepOracle {
     /// The time, owner and idempotency key of each write that changed a key, oldest first.
     results: Vec<(u64, Option<Bytes>, Bytes)>,
-    /// The term and time of the newest sweep.
-    last_sweep: Option<(u64, u64)>,
+    /// The time of the state after the previous sweep, and the times of the results that it stored.
+    after_sweep: Option<(u64, Vec<u64>)>,
 }
 
 impl SweepOracle {
     pub(super) fn note_result(&mut self, time_ms: u64, owner: Option<Bytes>, key: Bytes) {
         self.results.push((time_ms, owner, key));
+    }
+
+    /// The window causes no sweep, but each sweep evicts as many expired results as it may.
+    fn check_window(
+        &mut self,
+        snapshot: &store::Snapshot,
+        sweep_ms: u64,
+        budget: usize,
+    ) -> Result<(), Violation> {
+        // A page may be corrupt.
+        let Ok(results) = stored_results(snapshot) else { return Ok(()) };
+        let times: Vec<u64> = results.into_iter().map(|(time_ms, _)| time_ms).collect();
+        let end_ms = sweep_ms.saturating_sub(WINDOW_MS);
+        let expired = |times: &[u64]| times.iter().filter(|time_ms| **time_ms < end_ms).count();
+        let left = expired(&times);
+        match self.after_sweep.replace((snapshot.state().time_ms, times)) {
+            Some((seen_ms, before))
+                if seen_ms >= end_ms && left > expired(&before).saturating_sub(budget) =>
+            {
+                Err(Violation(format!("the sweep at {sweep_ms} has left {left} expired results")))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Looks up the oldest `most` results that must still exist.
@@ -92,15 +115,15 @@ impl Sim {
     /// Checks a state whose node is the first to apply `entries`.
     pub(super) fn check_young_results(
         &mut self,
-        view: &View,
+        snapshot: &Arc<store::Snapshot>,
         entries: &[store::Entry],
     ) -> Result<(), Violation> {
         let is_sweep = |entry: &&store::Entry| {
             state::request_of(entry).is_some_and(|it| matches!(it.command, Command::Sweep(_)))
         };
         let Some(sweep) = entries.iter().rfind(is_sweep) else { return Ok(()) };
-        self.sweeps.last_sweep = Some((sweep.id.term.0, sweep.time_ms));
-        self.sweeps.check_kept(view, LOOKUPS)
+        self.sweeps.check_window(snapshot, sweep.time_ms, self.plan.limits.sweep_pairs)?;
+        self.sweeps.check_kept(&View::new(Arc::clone(snapshot)), LOOKUPS)
     }
 
     /// Lets a settled cluster run until its results are old, which few runs reach otherwise.
@@ -143,13 +166,6 @@ impl Sim {
         let old = bytes_before(due_ms.saturating_sub(sweep.idempotency_min_ms.unwrap_or(0)));
         if old > limit {
             return Err(Violation(format!("old results take {old} of {limit} bytes")));
-        }
-        // The window causes no sweep, but a leader that has begun to apply it continues.
-        if let Some((term, time_ms)) = self.sweeps.last_sweep
-            && term == core.raft().term().0
-            && bytes_before(time_ms.saturating_sub(WINDOW_MS)) > 0
-        {
-            return Err(Violation(format!("the sweep at {time_ms} has left expired results")));
         }
         let view = View::new(snapshot);
         self.sweeps.check_kept(&view, usize::MAX)?;
