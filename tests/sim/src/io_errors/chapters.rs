@@ -171,8 +171,13 @@ fn shrinking(life: &mut Life) {
     (0..8).for_each(|_| life.put(10));
     life.until("a longer file", |lab| size(lab) > Some(900_000));
     life.arm();
-    // Pages at the end of the file move only when they are written again.
-    let request = |life: &mut Life| life.put(7000);
+    // Pages at the end of the file move only when they are written again. An election may have put
+    // the record of terms there, which shares its page with the leases.
+    let request = |life: &mut Life| {
+        let (leader, grant) = (life.leader(), Command::Grant { id: 0, ttl_ms: 60_000 });
+        life.lab.event(leader, Event::Propose(vec![(u64::MAX, grant.encode())]));
+        life.put(7000);
+    };
     life.insist("a shorter file", request, |lab| size(lab).is_some_and(|size| size < 900_000));
 }
 
