@@ -3,17 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::scripted::{Files, Flight, Lab};
+use super::scripted::{Files, Flight, Lab, TICK_US};
 
 const ALL: [u64; 3] = [1, 2, 3];
-const TICK_US: u64 = 25_000;
-
-fn wait(lab: &mut Lab, among: &[u64], seconds: u64) {
-    for _ in 0..seconds * 1_000_000 / TICK_US {
-        lab.now_us += TICK_US;
-        lab.go_on(among, 1);
-    }
-}
 
 /// The time by which a node shows the remaining TTLs.
 fn shown_ms(lab: &Lab, id: u64) -> u64 {
@@ -23,7 +15,7 @@ fn shown_ms(lab: &Lab, id: u64) -> u64 {
 /// Node 3 has counted half a minute that nodes 1 and 2 have forgotten. Node 1 has just been elected.
 fn restarted_while_idle() -> Lab {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
-    wait(&mut lab, &ALL, 30);
+    lab.wait_ms(&ALL, 30_000);
     for id in [1, 2] {
         lab.crash(id);
         lab.start(id);
@@ -34,9 +26,9 @@ fn restarted_while_idle() -> Lab {
 }
 
 fn assert_lasts_20_seconds(lab: &mut Lab, among: &[u64]) {
-    wait(lab, among, 19);
+    lab.wait_ms(among, 19_000);
     assert!(lab.get(3, "session").is_some(), "it has expired early");
-    wait(lab, among, 5);
+    lab.wait_ms(among, 5_000);
     assert_eq!(lab.get(3, "session"), None);
 }
 
@@ -56,7 +48,7 @@ fn a_later_leader_does_not_add_the_time_that_the_cluster_has_lost() {
 fn a_new_leader_continues_the_time_of_its_last_entry() {
     let mut lab = Lab::settled(5, |_| Files::Lazy, 1);
     let all = [1, 2, 3, 4, 5];
-    wait(&mut lab, &all, 30);
+    lab.wait_ms(&all, 30_000);
     for id in [1, 2, 3] {
         lab.crash(id);
         lab.start(id);
@@ -89,7 +81,7 @@ impl Congested {
     /// The delay has risen to 0.9 s each way.
     fn new() -> Self {
         let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
-        wait(&mut lab, &ALL, 3);
+        lab.wait_ms(&ALL, 3_000);
         let mut it = Self { lab, ticks: 0, delayed: VecDeque::new() };
         (0..200).for_each(|tick| it.tick((tick / 3).min(36)));
         assert!(it.lab.leads(1));

@@ -57,20 +57,14 @@ fn a_follower_with_another_time_of_day_says_so_and_sleeps() {
 
 #[test]
 fn an_idle_cluster_stores_its_clock_only_while_something_can_expire() {
-    let wait = |lab: &mut Lab, seconds: u64| {
-        for _ in 0..seconds * 40 {
-            lab.now_us += 25_000;
-            lab.go_on(&ALL, 1);
-        }
-    };
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     let last = |lab: &Lab| lab.raft(1).last().index.0;
     let before = last(&lab);
-    wait(&mut lab, 180);
+    lab.wait_ms(&ALL, 180_000);
     assert_eq!(last(&lab), before);
 
     lab.put_for(1, "key", "value", 300_000);
-    wait(&mut lab, 270);
+    lab.wait_ms(&ALL, 270_000);
     assert_eq!(last(&lab), before + 3, "the key, and one entry every two minutes");
     for id in ALL {
         lab.crash(id);
@@ -79,8 +73,8 @@ fn an_idle_cluster_stores_its_clock_only_while_something_can_expire() {
         lab.start(id);
     }
     lab.elect(1, &[2, 3]);
-    wait(&mut lab, 55);
+    lab.wait_ms(&ALL, 55_000);
     assert!(lab.get(1, "key").is_some());
-    wait(&mut lab, 10);
+    lab.wait_ms(&ALL, 10_000);
     assert_eq!(lab.get(1, "key"), None);
 }

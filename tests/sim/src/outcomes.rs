@@ -26,17 +26,10 @@ fn write(lab: &mut Lab, nth: u64) -> bool {
     matches!(lab.answers[&lab.waiters], Answer::Write(Ok(Applied::Replayed(_)), _))
 }
 
-fn wait(lab: &mut Lab, time_ms: u64) {
-    for _ in 0..time_ms / 25 {
-        lab.now_us += 25_000;
-        lab.go_on(&[1], 1);
-    }
-}
-
 /// A single node whose clock runs, and whose results take several times their limit.
 fn flooded(rules: Rules) -> Lab {
     let mut lab = Lab::tuned(1, |_| Files::Lazy, |_| rules, options);
-    wait(&mut lab, 4000);
+    lab.wait_ms(&[1], 4000);
     assert!(!(0..50).any(|nth| write(&mut lab, nth)));
     lab
 }
@@ -49,10 +42,10 @@ fn bytes(lab: &Lab) -> u64 {
 fn young_results_are_kept_and_cause_no_sweeps() {
     let mut lab = flooded(RULES);
     let last = lab.raft(1).last();
-    wait(&mut lab, MIN_MS - 500);
+    lab.wait_ms(&[1], MIN_MS - 500);
     assert_eq!(lab.raft(1).last(), last, "no sweep was proposed");
     assert!(write(&mut lab, 0) && bytes(&lab) > 3 * LIMIT);
-    wait(&mut lab, 1000);
+    lab.wait_ms(&[1], 1000);
     assert!(bytes(&lab) <= LIMIT);
     assert!(write(&mut lab, 49) && !write(&mut lab, 0));
 }
@@ -61,15 +54,15 @@ fn young_results_are_kept_and_cause_no_sweeps() {
 fn a_full_disk_shortens_the_time_for_which_results_are_kept() {
     let mut lab = flooded(RULES);
     lab.nodes.get_mut(&1).unwrap().core.set_full(true);
-    wait(&mut lab, MIN_MS / 16 - 100);
+    lab.wait_ms(&[1], MIN_MS / 16 - 100);
     assert!(bytes(&lab) > 3 * LIMIT);
-    wait(&mut lab, 200);
+    lab.wait_ms(&[1], 200);
     assert!(bytes(&lab) <= LIMIT);
 }
 
 #[test]
 fn older_feature_versions_evict_results_of_any_age() {
     let mut lab = flooded(YOUNG_OUTCOMES.prev());
-    wait(&mut lab, 100);
+    lab.wait_ms(&[1], 100);
     assert!(bytes(&lab) <= LIMIT);
 }

@@ -23,6 +23,7 @@ use store::{
 use testing::{SimDisk, SpaceReturns, Survival};
 use wire::{Address, Content, Maintenance, Packet};
 
+pub(crate) const TICK_US: u64 = 25_000;
 /// More consecutive steps than any backlog needs.
 pub(crate) const STEPS_MAX: u64 = 100_000;
 /// How long a membership change waits for evidence with the default request timeout.
@@ -609,7 +610,15 @@ impl Lab {
         }
     }
 
-    /// The same for nodes 1 to 3 and the sender. Returns the packets from one to the other.
+    /// Like [`Self::go_on`], but time passes with each tick.
+    pub(crate) fn wait_ms(&mut self, among: &[u64], time_ms: u64) {
+        for _ in 0..time_ms * 1000 / TICK_US {
+            self.now_us += TICK_US;
+            self.go_on(among, 1);
+        }
+    }
+
+    /// Like [`Self::go_on`], for nodes 1 to 3 and the sender. Returns the packets from one to the other.
     pub(crate) fn overhear(&mut self, ticks: u64, ends: (u64, u64)) -> Vec<(Channel, Vec<u8>)> {
         let mut heard = Vec::new();
         for _ in 0..ticks {
