@@ -69,7 +69,11 @@ impl Raft {
         }
         self.elapsed += 1;
         let is_campaigning = matches!(self.role, Role::Candidate { .. });
-        if self.elapsed >= self.timeout || (self.is_alone() && !is_campaigning) {
+        // A leader that removes itself must commit that first. No successor would tell it the outcome.
+        let is_leader_leaving = self.leader().is_some() && self.members.newest() > self.commit;
+        if self.elapsed >= self.timeout
+            || (self.is_alone() && !is_campaigning && !is_leader_leaving)
+        {
             self.campaign(out);
         }
     }

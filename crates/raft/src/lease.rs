@@ -89,7 +89,7 @@ impl Raft {
         let (Some(duration), Some(since)) = (self.config.lease, leader.lease.since) else {
             return false;
         };
-        // A removed leader has no lease, because a sole remaining voter elects itself immediately.
+        // A removed leader has no lease, because a sole remaining voter does not wait for it to end.
         self.members.current().is_voter(self.config.id)
             && self.commit >= leader.first
             && leader.transfer.is_none()
