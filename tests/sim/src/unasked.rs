@@ -84,3 +84,28 @@ fn new_rules_begin_when_all_members_know_them() {
     assert!(lab.leads(1) && RULES > Rules::FIRST);
     assert_eq!(now(&lab), [RULES; 3]);
 }
+
+#[test]
+fn new_rules_wait_for_an_absent_member_only_if_it_has_run() {
+    let active = |lab: &Lab| lab.nodes[&1].core.db().state().rules;
+    let mut lab = Lab::new(3, |_| Files::Lazy);
+    lab.crash(3);
+    lab.elect(1, &[2]);
+    lab.go_on(&[1, 2], 100);
+    assert_eq!(active(&lab), RULES);
+
+    let mut lab = Lab::of_programs(3, |_| Files::Lazy, |_| RULES.prev());
+    lab.elect(1, &[2, 3]);
+    lab.go_on(&ALL, 100);
+    for id in ALL {
+        lab.crash(id);
+        lab.rules.insert(id, RULES);
+    }
+    lab.start(1);
+    lab.start(2);
+    lab.tick(2, 20);
+    lab.elect(1, &[2]);
+    lab.go_on(&[1, 2], 100);
+    assert!(lab.leads(1));
+    assert_eq!(active(&lab), RULES.prev());
+}

@@ -3,7 +3,8 @@
 //! Entries change the state by versioned rules, and all nodes have to apply an entry by the same
 //! ones. So the leader begins new rules with an entry, once every member has said that it knows
 //! them. Every packet says which rules its sender knows. Only the last packet counts, because a
-//! member may have been downgraded.
+//! member may have been downgraded. A member that has never run is not waited for: it has no data to
+//! keep readable, and a new cluster would otherwise stay at the first rules until it starts.
 //!
 //! After that entry, a node whose binary is too old gets no more entries: its state would differ.
 //! The leader withholds entries that are too new for a follower. If the leader does not know yet
@@ -167,8 +168,11 @@ impl<W> Core<W> {
         if !self.raft.is_leader() || now >= self.us.rules || self.is_rebuilding() {
             return None;
         }
-        let members = self.raft.membership().members();
-        let known = members.into_iter().map(|id| self.known_rules(id).unwrap_or_default());
+        let membership = self.raft.membership();
+        let known = membership.members().into_iter().filter_map(|id| {
+            let has_run = membership.incarnations.contains_key(&id);
+            self.known_rules(id).or(has_run.then_some(Rules::FIRST))
+        });
         let known_by_all = known.min().unwrap_or_default().min(self.us.rules);
         (known_by_all > now).then_some(known_by_all)
     }
