@@ -359,7 +359,7 @@ fn what_would_harm_the_cluster_is_refused_with_the_reason() {
     refused("POST", all, json!({"id": 9, "url": there, "rank": 1}), 400, "rank");
     refused("PUT", all, json!({"members": []}), 422, "needs a voter");
     let voter = json!({"members": [{"id": 9, "url": there, "role": "voter"}]});
-    refused("PUT", all, voter, 422, "add it as a learner");
+    refused("PUT", all, voter, 422, "must run as a learner");
     refused("DELETE", "/v1/cluster/members/x", Json::Null, 400, "integer");
     // A learner that is not there never becomes a voter.
     let added = ask(&mut client, "POST", all, &json!({"id": 9, "url": there}));

@@ -69,8 +69,8 @@ pub enum MembershipError {
     NotYet(String),
     /// The change depends on this member, which responds but may have a hung disk.
     #[error(
-        "node {} stored no entry in time, and writes would depend on it: check its disk, or \
-         allow a longer timeout if that is only slow",
+        "node {} stored no entry in time, and writes would depend on it: check its disk. If that \
+         is only slow, raise limits.request_timeout, or send the HTTP request with a longer ?timeout=",
         .0.0
     )]
     NoEvidence(NodeId),
@@ -107,13 +107,14 @@ impl From<ChangeRefusal> for MembershipError {
             ChangeRefusal::NoEvidence(id) => Self::NoEvidence(id),
             ChangeRefusal::Impossible(why) => Self::Refused(why.to_owned()),
             ChangeRefusal::Behind(id) => Self::Refused(format!(
-                "node {} is lagging or unreachable: add it as a learner and wait until its \
-                 lag is small",
+                "node {} is lagging or unreachable: it must run as a learner, with a small lag, \
+                 before it can vote",
                 id.0
             )),
-            ChangeRefusal::NoQuorum { answering, voters } => Self::Refused(format!(
-                "of the {voters} resulting voters, only {answering} are reachable: without a \
-                 quorum no write could succeed"
+            ChangeRefusal::NoQuorum { answering, voters, silent } => Self::Refused(format!(
+                "of the {voters} resulting voters, only {answering} would respond, and without a \
+                 quorum no write could succeed: node {} is unreachable",
+                silent.0
             )),
         }
     }

@@ -71,8 +71,10 @@ impl Raft {
         }
         let answering = target.voters.iter().filter(|id| self.is_heard(**id)).count();
         let (needed, voters) = (target.voters.len() / 2 + 1, target.voters.len());
-        if answering < needed {
-            return Err(ChangeRefusal::NoQuorum { answering, voters });
+        if answering < needed
+            && let Some(&silent) = target.voters.iter().find(|id| !self.is_heard(**id))
+        {
+            return Err(ChangeRefusal::NoQuorum { answering, voters, silent });
         }
         let first = step_towards(current, target);
         self.require_evidence(&first, waited, out)?;
