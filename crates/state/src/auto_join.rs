@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::catalog::table_version;
 use super::state::State;
-use super::{Command, Limits, Table, View, rules};
+use super::{Limits, Table, View, rules};
 use raft::types::NodeId;
 use store::{Entry, StoreError, Txn};
 
@@ -38,8 +38,7 @@ pub(super) fn record_removals(
         return Ok(());
     }
     let version = table_version(txn, Table::Admissions)?;
-    let request = Command::Batch(Vec::new()).into();
-    let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
+    let mut state = State::without_request(txn, entry.id.index.0, limits)?;
     state.change_catalog(Table::Admissions, version, &changes)?;
     state.close()
 }

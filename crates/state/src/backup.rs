@@ -15,7 +15,7 @@ use std::ops::Bound;
 use super::digest::digest;
 use super::rules;
 use super::state::State;
-use super::{Command, Limits, Table, View};
+use super::{Limits, Table, View};
 use raft::types::ClusterId;
 use store::{Db, DbState, PairStream, PinnedCheckpoint, Selection, StoreError, Tree};
 
@@ -118,10 +118,9 @@ pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
     let view = View::new(db.published().snapshot());
     let is_clear_text =
         view.catalog_row(Table::Settings, RECIPIENTS)?.is_some_and(<[u8]>::is_empty);
-    let request = Command::Batch(Vec::new()).into();
     let revision = db.state().revision;
     let mut txn = db.begin();
-    let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
+    let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
     state.drop_table(Table::Archive)?;
     let url = state.drop_row(Table::Settings, b"backup.url")?;
     for name in ACCESS_SETTINGS {
@@ -139,10 +138,9 @@ pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), 
     let InheritedBackups { settings, record, predecessor_urls } = inherited;
     let version = View::new(db.published().snapshot()).catalog_version(Table::Settings)?;
     let rows = settings.iter().cloned().map(|(name, value)| (name.into(), value.map(Into::into)));
-    let request = Command::Batch(Vec::new()).into();
     let index = db.state().applied.index.0;
     let mut txn = db.begin();
-    let mut state = State::new(&mut txn, index, &request, &Limits::PRODUCTION)?;
+    let mut state = State::without_request(&mut txn, index, &Limits::PRODUCTION)?;
     state.drop_table(Table::Archive)?;
     for (name, row) in [(RECORD, record), (PREDECESSOR_URLS, predecessor_urls)] {
         if let Some(row) = row {
@@ -157,10 +155,9 @@ pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), 
 
 /// Removes one row of a table. Returns whether it existed.
 pub fn drop_row(db: &mut Db, table: Table, name: &str) -> Result<bool, StoreError> {
-    let request = Command::Batch(Vec::new()).into();
     let revision = db.state().revision;
     let mut txn = db.begin();
-    let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
+    let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
     let existed = state.drop_row(table, name.as_bytes())?.is_some();
     txn.commit().map(|_| existed)
 }
@@ -173,10 +170,9 @@ pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), Store
     let encode =
         |it: &Ancestor| [&it.cluster.0.to_le_bytes()[..], &it.index.to_le_bytes()].concat();
     let row: Vec<u8> = ancestors.iter().take(ANCESTORS_MAX).flat_map(encode).collect();
-    let request = Command::Batch(Vec::new()).into();
     let revision = db.state().revision;
     let mut txn = db.begin();
-    let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
+    let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
     state.add_row(Table::Archive, ANCESTORS, &row)?;
     let replaced = ancestors.iter().take(ANCESTORS_MAX).map_while(|it| it.replaced_ms);
     let row: Vec<u8> = replaced.flat_map(u64::to_le_bytes).collect();

@@ -17,7 +17,7 @@ use super::command::event::{ClusterEvent, EventKind};
 use super::marks::number;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
-use super::{Command, Limits, Table, View};
+use super::{Limits, Table, View};
 use store::{Entry, StoreError, Txn};
 
 pub const EVENTS_MAX: u64 = 1000;
@@ -78,8 +78,7 @@ pub(super) fn record_attached(
 ) -> Result<(), StoreError> {
     let event = ClusterEvent::decode(encoded).filter(|it| txn.state().rules >= it.kind.rules());
     let Some(event) = event else { return Ok(()) };
-    let request = Command::Batch(Vec::new()).into();
-    let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
+    let mut state = State::without_request(txn, entry.id.index.0, limits)?;
     state.record_event(&event)?;
     state.close()
 }

@@ -9,7 +9,7 @@
 use super::meta_prefix::MetaPrefix;
 use super::state::State;
 use super::trees::corrupt;
-use super::{Command, Limits, rules};
+use super::{Limits, rules};
 use raft::types::{Index, LogId, Term};
 use store::{Entry, Snapshot, StoreError, Tree, Txn};
 
@@ -91,8 +91,7 @@ pub(super) fn record(txn: &mut Txn<'_>, entry: &Entry, limits: &Limits) -> Resul
     let dropped = recorded.len().saturating_sub((TERMS_MAX - 1) * ENCODED_BYTES);
     let added = [entry.id.term.0, entry.id.index.0, entry.chain].map(u64::to_le_bytes);
     let value = [&recorded[dropped..], added.as_flattened()].concat();
-    let request = Command::Batch(Vec::new()).into();
-    State::new(txn, entry.id.index.0, &request, limits)?.set(
+    State::without_request(txn, entry.id.index.0, limits)?.set(
         Tree::Meta,
         &KEY,
         &value,
@@ -106,8 +105,8 @@ pub(super) fn record(txn: &mut Txn<'_>, entry: &Entry, limits: &Limits) -> Resul
 /// Those of the store.
 pub fn forget_terms(txn: &mut Txn<'_>) -> Result<(), StoreError> {
     let Some(old) = txn.get(Tree::Meta, &KEY)? else { return Ok(()) };
-    let (revision, request) = (txn.state().revision, Command::Batch(Vec::new()).into());
-    State::new(txn, revision, &request, &Limits::PRODUCTION)?.unset(Tree::Meta, &KEY, &old)
+    let revision = txn.state().revision;
+    State::without_request(txn, revision, &Limits::PRODUCTION)?.unset(Tree::Meta, &KEY, &old)
 }
 
 #[cfg(test)]

@@ -196,8 +196,7 @@ fn apply_decoded(
             if txn.state().rules >= rules::HIGH_WATER_MARKS
                 && highest > marks::highest_member(&entry.payload)
             {
-                let request = Command::Batch(Vec::new()).into();
-                let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
+                let mut state = State::without_request(txn, entry.id.index.0, limits)?;
                 state.raise(Mark::RemovedMember, highest)?;
                 state.close()?;
             }

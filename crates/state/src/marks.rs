@@ -4,7 +4,7 @@
 use super::meta_prefix::MetaPrefix;
 use super::state::State;
 use super::view::View;
-use super::{Command, Limits, rules};
+use super::{Limits, rules};
 use store::{StoreError, Tree, Txn};
 
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +49,7 @@ pub(super) fn set_to_revision(txn: &mut Txn<'_>, mark: Mark) -> Result<(), Store
     }
     let key = [mark as u8];
     let old = txn.get(Tree::Meta, &key)?;
-    let request = Command::Batch(Vec::new()).into();
-    let mut state = State::new(txn, revision, &request, &Limits::PRODUCTION)?;
+    let mut state = State::without_request(txn, revision, &Limits::PRODUCTION)?;
     state.set(Tree::Meta, &key, &revision.to_le_bytes(), old.as_deref())
 }
 

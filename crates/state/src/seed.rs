@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::state::State;
-use super::{Command, Limits, RULES, Record, TTL_MAX_MS, Table};
+use super::{Limits, RULES, Record, TTL_MAX_MS, Table};
 use store::{StoreError, Tree, Txn};
 
 /// One item of the initial data. Each key, lease and table may occur only once.
@@ -23,8 +23,7 @@ impl Seed<'_> {
     pub fn write(&self, txn: &mut Txn<'_>, revision: u64) -> Result<(), StoreError> {
         let db = txn.state_mut();
         (db.revision, db.compact_revision, db.rules) = (revision, revision, RULES);
-        let request = Command::Batch(Vec::new()).into();
-        let mut state = State::new(txn, revision, &request, &Limits::PRODUCTION)?;
+        let mut state = State::without_request(txn, revision, &Limits::PRODUCTION)?;
         match self {
             Self::Key(key, record) => {
                 let mut bytes = Vec::new();

@@ -18,8 +18,10 @@
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
+use std::sync::LazyLock;
+
 use super::command::usage::Usage;
-use super::command::{Content, Keep, Lifetime, Request, Written};
+use super::command::{Command, Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
 use super::digest::digest;
 use super::expiry::key_expiry_key;
@@ -109,6 +111,16 @@ impl<'t, 'd> State<'t, 'd> {
             limits,
             quotas: QuotaCache::default(),
         })
+    }
+
+    /// For changes that no client has asked for.
+    pub(super) fn without_request(
+        txn: &'t mut Txn<'d>,
+        revision: u64,
+        limits: &'t Limits,
+    ) -> Result<Self, StoreError> {
+        static NONE: LazyLock<Request> = LazyLock::new(|| Command::Batch(Vec::new()).into());
+        Self::new(txn, revision, &NONE, limits)
     }
 
     /// Do large deletions take several entries, and do long values move to the history?
