@@ -29,7 +29,7 @@ mod write;
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::duplicate::refuse_duplicate;
 pub use self::core::page_job::{PageJob, PagesFor};
-pub use self::core::progress::{Arrivals, Bottleneck, SlowLeader, Stalled};
+pub use self::core::progress::{Arrivals, Bottleneck, SlowLeader, Stalled, stall_limit_us};
 pub use self::core::sweep::HistoryLimits;
 pub use self::core::{Core, CoreOptions, StepTimer, peak_dirty_bytes};
 pub use accounts::AccountsMirror;

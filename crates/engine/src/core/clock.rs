@@ -174,13 +174,16 @@ impl ReplicatedClock {
     /// reachable. `None` means that this node does not serve as the leader.
     pub(super) fn count(&mut self, served_until_us: Option<u64>, now_us: u64) {
         let Some(mut leading) = self.leading else { return };
-        leading.until_us = served_until_us.map(|served_us| {
-            let until_us = leading
-                .until_us
-                .unwrap_or_else(|| served_us.saturating_add(self.note_leader(self.counted.term)));
+        if let Some(served_us) = served_until_us {
+            let until_us = match leading.until_us {
+                Some(until_us) => until_us,
+                None => served_us.saturating_add(self.note_leader(self.counted.term)),
+            };
             self.counted.us = self.advanced(served_us.saturating_sub(until_us), leading, now_us);
-            until_us.max(served_us)
-        });
+            leading.until_us = Some(until_us.max(served_us));
+        } else {
+            leading.until_us = None;
+        }
         self.leading = Some(leading);
         self.publish();
     }

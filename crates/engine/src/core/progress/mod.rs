@@ -78,13 +78,19 @@ pub(super) struct Progress {
     pub(super) is_stopping: bool,
 }
 
+/// The time without progress after which a node sends its clients away.
+#[must_use]
+pub fn stall_limit_us(election_timeout_us: u64) -> u64 {
+    STALL_US.max(election_timeout_us.saturating_mul(STALL_TIMEOUTS))
+}
+
 impl<W> Core<W> {
     fn timeout_us(&self) -> u64 {
         self.options.clock_step_us
     }
 
     fn stall_limit_us(&self) -> u64 {
-        STALL_US.max(STALL_TIMEOUTS * self.timeout_us())
+        stall_limit_us(self.timeout_us())
     }
 
     /// Whether the members exchange reports.

@@ -5,7 +5,7 @@
 //! therefore checks regularly whether the same step is still running:
 //!
 //! * As soon as a step waits, the [`Relief`] puts other workers in the place of the blocked one.
-//! * After [`BLOCKED_MIN`], the node becomes [`Unavailable::Blocked`], unless no other voter could
+//! * After [`stall_limit_us`], the node becomes [`Unavailable::Blocked`], unless no other voter could
 //!   serve its clients. The core revokes that at the end of its next step.
 //!
 //! The watchdog counts its checks instead of reading a clock, so a pause of the whole process counts
@@ -18,13 +18,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::status::Status;
-use engine::Unavailable;
+use engine::{Unavailable, stall_limit_us};
 use store::KernelThread;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The core allows a stalled sync the same time.
-const BLOCKED_MIN: Duration = Duration::from_secs(3);
-const BLOCKED_MIN_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Keeps the async runtimes serving although one of their workers may be blocked in a step.
 pub(crate) type Relief = Box<dyn Fn() + Send>;
@@ -107,7 +104,9 @@ fn judge(
 }
 
 fn limit(election_timeout: Duration) -> Duration {
-    BLOCKED_MIN.max(election_timeout.saturating_mul(BLOCKED_MIN_ELECTION_TIMEOUTS))
+    Duration::from_micros(stall_limit_us(
+        election_timeout.as_micros().try_into().unwrap_or(u64::MAX),
+    ))
 }
 
 pub(crate) struct Watchdog {
