@@ -38,6 +38,8 @@ export function go(link: string): void {
 /** Like `go`, without an entry in the browser's history. Browsers limit how often a page may do that, so it waits. */
 export function replace(link: string): void {
   clearTimeout(replacing);
-  replacing = window.setTimeout(() => history.replaceState(null, "", link), 200);
+  const before = location.hash;
+  // A link that the user has just followed changes the URL before `hashchange` can cancel this.
+  replacing = window.setTimeout(() => location.hash === before && history.replaceState(null, "", link), 200);
   route.value = read(link);
 }
