@@ -309,6 +309,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="MmapdMemberStalled", cluster="a", instance="1", peer="2"}', value: 1}
 
+  # Node 1 falls behind from minute 5 on. Node 2 removes a burst of keys within a minute.
+  - name: MmapdExpiryLate
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_expiry_overdue_seconds{job="mmapd", cluster="a", instance="1"}', values: '0x5 60+60x10'}
+      - {series: 'mmapd_expiry_overdue_seconds{job="mmapd", cluster="a", instance="2"}', values: '0x7 40 0x7'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="MmapdExpiryLate", cluster="a", instance="1"}', value: 1}
+
   # Node 1 stands still from minute 5 on, node 2 is always half a minute behind.
   - name: MmapdApplyLags
     interval: 1m

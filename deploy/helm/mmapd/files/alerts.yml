@@ -182,6 +182,15 @@ groups:
             Requests to this node are delayed by a slow or full disk, a database rebuild or a large entry.
           runbook: docs/runbook.md#mmapdapplylags
 
+      - alert: MmapdExpiryLate
+        expr: mmapd_expiry_overdue_seconds{job="mmapd"} > 10
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: a key or lease is {{ $value | humanizeDuration }} past its expiry"
+          description: Locks of dead clients may pass on late.
+          runbook: docs/runbook.md#mmapdexpirylate
+
       - alert: MmapdSnapshotsRepeat
         expr: increase(mmapd_raft_snapshots_received_total{job="mmapd"}[1h]) > 3
         labels: {severity: ticket}
