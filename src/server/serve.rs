@@ -37,7 +37,7 @@ use crate::exit::Fatal;
 use credentials::Credentials;
 use credentials::auth::Port;
 use credentials::tls::Tls;
-use mmapd_http::connection::Listeners;
+use mmapd_http::connection::{Listeners, Runtimes};
 use replica::node::bootstrap::{until_recovery, until_replaced};
 use replica::tasks;
 use service::Resources;
@@ -79,11 +79,13 @@ pub(crate) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     };
     let (runtime, standby) = start_with_standby("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
-    let outcome =
-        runtime.block_on(run(config, as_loaded, &resources, sources, nodes.handle(), standby));
+    let listener = start_threads("listener", 1)?;
+    let others = [nodes.handle(), listener.handle()];
+    let outcome = runtime.block_on(run(config, as_loaded, &resources, sources, others, standby));
     // All other tasks had time to finish.
-    runtime.shutdown_timeout(Duration::from_millis(100));
-    nodes.shutdown_timeout(Duration::from_millis(100));
+    for runtime in [listener, runtime, nodes] {
+        runtime.shutdown_timeout(Duration::from_millis(100));
+    }
     resources.audit.finish();
     match outcome? {
         Stop::Signal => Ok(()),
@@ -126,13 +128,13 @@ pub(crate) fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal
         .map_err(|error| Fatal::failure(format!("threads cannot be started: {error}")))
 }
 
-/// Runs a node. Its traffic with other nodes is on the runtime `nodes`.
+/// Runs a node. Its traffic with other nodes is on the runtime `nodes`, and `listener` accepts connections.
 async fn run(
     mut config: Config,
     as_loaded: Config,
     resources: &Resources,
     sources: &Sources,
-    nodes: &Handle,
+    [nodes, listener]: [&Handle; 2],
     standby: Standby,
 ) -> Result<Stop, Fatal> {
     let credentials = &resources.credentials;
@@ -153,7 +155,7 @@ async fn run(
     };
     let Some(Started { mut node, is_new }) = started else { return Ok(Stop::Restart) };
     let listeners = {
-        let _context = nodes.enter();
+        let _context = listener.enter();
         bound.try_clone().map_err(port_failure)?
     };
     drop(bound);
@@ -164,7 +166,11 @@ async fn run(
     }
     let started = resources.archiver.start(&config, handle.clone());
     started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
-    let workers = [(Handle::current(), standby.serving), (nodes.clone(), NODE_WORKERS)];
+    let workers = [
+        (Handle::current(), standby.serving),
+        (nodes.clone(), NODE_WORKERS),
+        (listener.clone(), 1),
+    ];
     tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), workers));
     let runtimes = [Handle::current(), nodes.clone()];
     handle.on_delayed_step(move || relieve(&runtimes, &standby));
@@ -176,10 +182,10 @@ async fn run(
         tracing::info!("cluster ready; add this to the config file: cluster.id = \"{id}\"");
     }
     let (stop, stopping) = watch::channel(false);
-    let server = tasks::spawn_on(nodes, {
-        let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
-        let resources = resources.clone();
-        async move { http::serve(listeners, handle, config, resources, stopping, Some(&clients)).await }
+    let server = tasks::spawn_on(listener, {
+        let (handle, config, resources) = (handle.clone(), config.clone(), resources.clone());
+        let runtimes = Runtimes { nodes: nodes.clone(), clients: Handle::current() };
+        async move { http::serve(listeners, handle, config, resources, stopping, Some(&runtimes)).await }
     });
     let client_urls = config.clients.urls();
     let url = client_urls.first().unwrap_or(&config.node.advertise);

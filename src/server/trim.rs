@@ -28,7 +28,7 @@ const GATHERING: Duration = Duration::from_millis(10);
 pub(super) async fn when_idle(
     interval: Duration,
     node: node::Handle,
-    runtimes: [(Handle, usize); 2],
+    runtimes: [(Handle, usize); 3],
 ) {
     let mut before = Duration::ZERO;
     let mut idle_polls = LAST_TRIM;

@@ -2,7 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::PathBuf;
+use std::thread;
 use std::time::Duration;
 
 use etcd::messages::{WatchRequest, WatchResponse};
@@ -200,7 +202,15 @@ fn a_follower_whose_sync_hangs_in_a_change_of_members_sends_its_clients_away() {
         if !node.dir.join("hit").exists() {
             let (path, role) = (format!("/v1/cluster/members/{}", other.id), roles.next());
             let change = json!({"role": role}).to_string();
-            drop(leader.client().ask("PATCH", &path, &[], change.as_bytes()));
+            thread::scope(|scope| {
+                let request =
+                    scope.spawn(|| leader.client().ask("PATCH", &path, &[], change.as_bytes()));
+                // An accept loop that is busy as the step begins must not be stuck behind it.
+                while !request.is_finished() {
+                    drop(TcpStream::connect(node.addr));
+                    thread::sleep(Duration::from_micros(100));
+                }
+            });
         }
     });
     faults.iter().for_each(|fault| fs::remove_file(fault).unwrap());

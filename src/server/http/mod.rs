@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use tokio::runtime;
 use tokio::sync::watch;
 
 use credentials::Credentials;
-use mmapd_http::connection::{ConnectionAcceptor, Listeners, OpenConnections, accept};
+use mmapd_http::connection::{ConnectionAcceptor, Listeners, OpenConnections, Runtimes, accept};
 use replica::node::Handle;
 use replica::node::bootstrap::Waiting;
 use rest::routes::waiting;
@@ -31,14 +30,14 @@ const REQUESTS_TIME: Duration = Duration::from_secs(1);
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
 ///
-/// Clients' connections run on the runtime `clients`, and those of nodes on the caller's.
+/// With `runtimes`, the caller's runtime only accepts connections.
 pub async fn serve(
     listeners: Listeners,
     handle: Handle,
     config: Config,
     resources: Resources,
     stopping: watch::Receiver<bool>,
-    clients: Option<&runtime::Handle>,
+    runtimes: Option<&Runtimes>,
 ) {
     if let Some(identity) = resources.credentials.certificates.now() {
         identity.warn_of_plain();
@@ -55,10 +54,15 @@ pub async fn serve(
     acceptor.availability = handle.availability();
     let node = handle.clone();
     acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
-    let mut background = start_background(&context, &resources);
-    background.spawn(acceptor.members.clone().refresh_forever(handle.clone()));
+    let background = {
+        // These tasks may run a step of the core too.
+        let _runtime = runtimes.map(|it| it.nodes.enter());
+        let mut background = start_background(&context, &resources);
+        background.spawn(acceptor.members.clone().refresh_forever(handle.clone()));
+        background
+    };
     let connections =
-        accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
+        accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, runtimes)
             .await;
     drop(background);
     release_clients(&connections, &context, &handle).await;

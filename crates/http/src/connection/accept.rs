@@ -50,9 +50,18 @@ const CLOSING: u32 = 128;
 /// The most connections beyond `limits.connections`.
 pub const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
 
+/// The runtimes that serve connections.
+///
+/// A step of the core may block any of their workers, and tokio keeps tasks that were just woken, or
+/// have yielded, for one worker alone. So the accept loop belongs on neither.
+#[derive(Clone, Debug)]
+pub struct Runtimes {
+    pub nodes: Handle,
+    pub clients: Handle,
+}
+
 /// Accepts connections until `stopping` turns true. The returned value ends those still open.
-/// `clients` is the runtime that serves the connections of clients, if it is another one than that of
-/// the caller.
+/// Without `runtimes`, the caller's runtime serves them.
 ///
 /// An `async fn` is compiled in the crate that polls it. The box keeps all connection code in this
 /// crate, which is optimised for speed, while its caller is not.
@@ -63,9 +72,9 @@ pub fn accept<'a>(
     credentials: &'a Credentials,
     acceptor: &'a ConnectionAcceptor,
     stopping: watch::Receiver<bool>,
-    clients: Option<&'a Handle>,
+    runtimes: Option<&'a Runtimes>,
 ) -> BoxFuture<'a, OpenConnections> {
-    Box::pin(accept_loop(listeners, config, credentials, acceptor, stopping, clients))
+    Box::pin(accept_loop(listeners, config, credentials, acceptor, stopping, runtimes))
 }
 
 async fn accept_loop(
@@ -74,7 +83,7 @@ async fn accept_loop(
     credentials: &Credentials,
     acceptor: &ConnectionAcceptor,
     mut stopping: watch::Receiver<bool>,
-    clients: Option<&Handle>,
+    runtimes: Option<&Runtimes>,
 ) -> OpenConnections {
     let mut http = hyper::server::conn::http1::Builder::new();
     // `deadlines.rs` limits how long a head may take.
@@ -86,7 +95,7 @@ async fn accept_loop(
     let routes = acceptor.routes.with_cors(&credentials.access);
     let settings = Arc::new(config.clone());
     let unknown_nodes = Arc::new(Semaphore::new(UNKNOWN_NODES));
-    let handshakes = clients.map(|runtime| Handshakes::new(runtime, acceptor.pacer.clone()));
+    let handshakes = runtimes.map(|it| Handshakes::new(&it.clients, acceptor.pacer.clone()));
     let connections =
         OpenConnections { table: Arc::clone(&acceptor.table), counted: watch::Sender::new(()) };
     let mut reclaim = pin!(acceptor.table.reclaim_forever());
@@ -199,9 +208,9 @@ async fn accept_loop(
                 telemetry::log!(DEBUG, %error, "a connection ended early");
             }
         };
-        let task = match clients.cloned() {
+        let task = match runtimes.cloned() {
             None => tasks::spawn(serve(stream)),
-            Some(clients) => {
+            Some(Runtimes { nodes, clients }) => {
                 let (limit, connection) = (config.http.header_timeout, connection.clone());
                 let source = Source {
                     port,
@@ -215,13 +224,17 @@ async fn accept_loop(
                         origin = source.origin(&stream, limit) => origin,
                         _ = stopping.wait_for(|stopping| *stopping) => return,
                     };
-                    match origin {
-                        Ok(Origin::Node(_permit)) => serve(stream).await,
+                    let Ok(stream) = stream.into_std() else { return };
+                    let task = match origin {
+                        Ok(Origin::Node(permit)) => tasks::spawn_on(&nodes, async move {
+                            let _permit = permit;
+                            let Ok(stream) = TcpStream::from_std(stream) else { return };
+                            serve(stream).await;
+                        }),
                         Ok(Origin::Client) => {
-                            let Ok(stream) = stream.into_std() else { return };
                             connection.set_backlogged(true);
                             let own = Arc::clone(&connection);
-                            let task = tasks::spawn_on(&clients, async move {
+                            tasks::spawn_on(&clients, async move {
                                 let Ok(stream) = TcpStream::from_std(stream) else { return };
                                 drop(stream.readable().await);
                                 if let Some(handshakes) = handshakes {
@@ -233,13 +246,13 @@ async fn accept_loop(
                                 if !is_over {
                                     served.await;
                                 }
-                            });
-                            connection.served_by(task.abort_handle());
+                            })
                         }
                         Err(error) => {
-                            telemetry::log!(DEBUG, %error, "a connection sent no request")
+                            return telemetry::log!(DEBUG, %error, "a connection sent no request");
                         }
-                    }
+                    };
+                    connection.served_by(task.abort_handle());
                 })
             }
         };

@@ -29,7 +29,7 @@ mod validity;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
-pub use accept::{BEYOND_LIMIT, ConnectionAcceptor, accept};
+pub use accept::{BEYOND_LIMIT, ConnectionAcceptor, Runtimes, accept};
 pub use arrival::Arrival;
 pub(crate) use arrival::{Client, head_bytes};
 pub use batch::{Answered, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered};

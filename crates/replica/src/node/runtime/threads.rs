@@ -11,6 +11,7 @@
 //! | `scrub` | reads the disk for corruption | it takes hours |
 //! | `preload` | reads the database into the page cache | the node serves meanwhile |
 //! | `watchdog` | notices a step that blocks | the core cannot notice that itself |
+//! | `listener` | accepts connections | it runs no step, so probes get through while one blocks |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
