@@ -1,7 +1,7 @@
 //! Asks the members of a running cluster to add this node.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,8 @@ use raft::types::{ClusterId, Membership, NodeId};
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Pause before the same reason is logged again.
+const WARNING_PAUSE: Duration = Duration::from_secs(30);
 
 /// The body of `POST /v1/cluster/members`.
 #[derive(Clone, Debug, Serialize)]
@@ -64,12 +66,19 @@ pub async fn join(
     credentials: &Credentials,
 ) -> Result<(ClusterId, Membership), JoinError> {
     let client = Dialer::new(credentials).map_err(|error| JoinError(error.to_string()))?;
+    let mut warned = BTreeMap::new();
     loop {
         for url in urls {
             let url = url.trim_end_matches('/');
-            match ask(&client, url, request).await? {
+            let why = match ask(&client, url, request).await? {
                 Ok(answer) => return Ok(answer),
-                Err(why) => telemetry::log!(WARN, %url, %why, "not joined yet; retrying"),
+                Err(why) => why,
+            };
+            let is_repeated =
+                |(last, at): &(String, Instant)| *last == why && at.elapsed() < WARNING_PAUSE;
+            if !warned.get(url).is_some_and(is_repeated) {
+                telemetry::log!(WARN, %url, %why, "not joined yet; retrying");
+                warned.insert(url, (why, Instant::now()));
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
