@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::admission::limit_reached;
 use super::error::ApiError;
 use state::{ExcessOutcomes, OverQuota};
 use telemetry::metrics::{self, QuotaResource};
@@ -52,9 +53,10 @@ impl Exceeded {
         let seconds = wait_ms.div_ceil(1000).max(1);
         let detail = format!(
             "recent results of writes with an idempotency key take {actual} of {limit} bytes, and \
-             this owner has more than its share; retry in {seconds}s, send the write without \
-             `prev` and reads, or raise storage.idempotency_bytes"
+             this caller has more than its share; retry in {seconds}s, send the write without \
+             `prev` and reads, or raise the larger of storage.quota and storage.idempotency_bytes"
         );
+        limit_reached("storage.idempotency_bytes");
         let resource = QuotaResource::WriteBytes;
         Self { resource, detail, limit, actual, retry_after: Some(seconds) }.counted()
     }

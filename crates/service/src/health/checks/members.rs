@@ -170,7 +170,10 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
             facts.cluster().rules
         );
         found.add(Failure, findings::MEMBER_TOO_OLD, Some(*id), observed);
-    } else if report.raises(Alarm::NoSpace) || progress::waits_for_log(report) {
+    } else if report.raises(Alarm::NoSpace)
+        || progress::waits_for_log(report)
+        || report.observed.as_ref().is_some_and(|it| it.unavailable.is_some())
+    {
         // It cannot record a new term or entries, so it looks cut off or slow. Other findings name the cause.
     } else if is_cut_off(member, report) {
         let observed = format!("Node {id} is running, but is cut off from leader {leader}.");
