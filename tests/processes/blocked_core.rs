@@ -2,7 +2,6 @@
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::fs;
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
@@ -207,8 +206,7 @@ fn a_follower_whose_sync_hangs_in_a_change_of_members_sends_its_clients_away() {
                     scope.spawn(|| leader.client().ask("PATCH", &path, &[], change.as_bytes()));
                 // An accept loop that is busy as the step begins must not be stuck behind it.
                 while !request.is_finished() {
-                    drop(TcpStream::connect(node.addr));
-                    thread::sleep(Duration::from_micros(100));
+                    assert_eq!(status_of(node, "/livez"), 200);
                 }
             });
         }
