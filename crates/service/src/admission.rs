@@ -300,7 +300,9 @@ pub(super) fn allowance(context: &RequestContext) -> Allowance {
 pub(super) fn admit_outcome(context: &RequestContext, request: &Request) -> Result<(), ApiError> {
     let (bytes, quota) = (context.config.storage.idempotency_bytes, context.handle.quota());
     let excess = context.handle.stale_view().excess_outcomes(request, bytes, quota)?;
-    excess.map_or(Ok(()), |excess| Err(Exceeded::outcomes(excess)))
+    let Some(excess) = excess else { return Ok(()) };
+    limit_reached("storage.idempotency_bytes");
+    Err(Exceeded::outcomes(excess))
 }
 
 /// Runs `read` on the threads for long reads, when it is the caller's turn.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::admission::limit_reached;
 use super::error::ApiError;
 use state::{ExcessOutcomes, OverQuota};
 use telemetry::metrics::{self, QuotaResource};
@@ -56,7 +55,6 @@ impl Exceeded {
              this caller has more than its share; retry in {seconds}s, send the write without \
              `prev` and reads, or raise the larger of storage.quota and storage.idempotency_bytes"
         );
-        limit_reached("storage.idempotency_bytes");
         let resource = QuotaResource::WriteBytes;
         Self { resource, detail, limit, actual, retry_after: Some(seconds) }.counted()
     }
