@@ -1,8 +1,8 @@
 //! Keeps the runtimes serving while a step of the core blocks one of their workers.
 //!
 //! tokio does not notice a blocked worker. Its queued tasks and the sockets stay unattended until
-//! something wakes another worker, and with one CPU there is no other. No worker can take over the task
-//! that the blocked one has woken last, or those that have yielded on it. Their clients must time out.
+//! something wakes another worker, and with one CPU there is no other. The task in the blocked worker's
+//! LIFO slot and tasks that have yielded on it cannot be stolen, so their requests hang until the step ends.
 
 use std::sync::mpsc;
 

@@ -204,7 +204,7 @@ fn a_follower_whose_sync_hangs_in_a_change_of_members_sends_its_clients_away() {
             thread::scope(|scope| {
                 let request =
                     scope.spawn(|| leader.client().ask("PATCH", &path, &[], change.as_bytes()));
-                // An accept loop that is busy as the step begins must not be stuck behind it.
+                // Keeps the accept loop busy while the step begins to block.
                 while !request.is_finished() {
                     assert_eq!(status_of(node, "/livez"), 200);
                 }

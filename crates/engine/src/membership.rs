@@ -111,10 +111,10 @@ impl From<ChangeRefusal> for MembershipError {
                  before it can vote",
                 id.0
             )),
-            ChangeRefusal::NoQuorum { answering, voters, silent } => Self::Refused(format!(
+            ChangeRefusal::NoQuorum { answering, voters, unreachable } => Self::Refused(format!(
                 "of the {voters} resulting voters, only {answering} would respond, and without a \
                  quorum no write could succeed: node {} is unreachable",
-                silent.0
+                unreachable.0
             )),
         }
     }

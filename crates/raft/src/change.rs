@@ -72,9 +72,9 @@ impl Raft {
         let answering = target.voters.iter().filter(|id| self.is_heard(**id)).count();
         let (needed, voters) = (target.voters.len() / 2 + 1, target.voters.len());
         if answering < needed
-            && let Some(&silent) = target.voters.iter().find(|id| !self.is_heard(**id))
+            && let Some(&unreachable) = target.voters.iter().find(|id| !self.is_heard(**id))
         {
-            return Err(ChangeRefusal::NoQuorum { answering, voters, silent });
+            return Err(ChangeRefusal::NoQuorum { answering, voters, unreachable });
         }
         let first = step_towards(current, target);
         self.require_evidence(&first, waited, out)?;

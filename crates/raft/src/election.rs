@@ -69,7 +69,8 @@ impl Raft {
         }
         self.elapsed += 1;
         let is_campaigning = matches!(self.role, Role::Candidate { .. });
-        // A leader that removes itself must commit that first. No successor would tell it the outcome.
+        // A leader that removes itself must commit the change before the sole remaining voter deposes
+        // it. Otherwise it never learns the outcome, because the new leader does not replicate to it.
         let is_leader_leaving = self.leader().is_some() && self.members.newest() > self.commit;
         if self.elapsed >= self.timeout
             || (self.is_alone() && !is_campaigning && !is_leader_leaving)

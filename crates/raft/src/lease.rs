@@ -89,7 +89,8 @@ impl Raft {
         let (Some(duration), Some(since)) = (self.config.lease, leader.lease.since) else {
             return false;
         };
-        // A removed leader has no lease, because a sole remaining voter does not wait for it to end.
+        // A removed leader has no lease, because a sole remaining voter may campaign before the lease
+        // expires.
         self.members.current().is_voter(self.config.id)
             && self.commit >= leader.first
             && leader.transfer.is_none()

@@ -356,7 +356,7 @@ pub enum ChangeRefusal {
         /// The number of voters in the target configuration.
         voters: usize,
         /// One of the unreachable voters.
-        silent: NodeId,
+        unreachable: NodeId,
     },
     /// The change depends on this member, which has not stored an entry since the request. It has one
     /// to store now, so the driver should repeat the request.

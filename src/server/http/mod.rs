@@ -55,7 +55,7 @@ pub async fn serve(
     let node = handle.clone();
     acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
     let background = {
-        // These tasks may run a step of the core too.
+        // Background tasks may run a step of the core, which must not block the accept loop.
         let _runtime = runtimes.map(|it| it.nodes.enter());
         let mut background = start_background(&context, &resources);
         background.spawn(acceptor.members.clone().refresh_forever(handle.clone()));

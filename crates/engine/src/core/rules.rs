@@ -3,8 +3,8 @@
 //! Entries change the state by versioned rules, and all nodes have to apply an entry by the same
 //! ones. So the leader begins new rules with an entry, once every member has said that it knows
 //! them. Every packet says which rules its sender knows. Only the last packet counts, because a
-//! member may have been downgraded. A member that has never run is not waited for: it has no data to
-//! keep readable, and a new cluster would otherwise stay at the first rules until it starts.
+//! member may have been downgraded. The leader does not wait for a member that has never run: that
+//! member has no data to roll back to, and would keep a new cluster at the first rules.
 //!
 //! After that entry, a node whose binary is too old gets no more entries: its state would differ.
 //! The leader withholds entries that are too new for a follower. If the leader does not know yet

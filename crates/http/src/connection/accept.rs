@@ -52,8 +52,8 @@ pub const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
 
 /// The runtimes that serve connections.
 ///
-/// A step of the core may block any of their workers, and tokio keeps tasks that were just woken, or
-/// have yielded, for one worker alone. So the accept loop belongs on neither.
+/// The accept loop must run on neither. A step of the core may block any of their workers, and tokio
+/// cannot steal the task in that worker's LIFO slot, or tasks that have yielded on it.
 #[derive(Clone, Debug)]
 pub struct Runtimes {
     pub nodes: Handle,

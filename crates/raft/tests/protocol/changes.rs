@@ -78,7 +78,7 @@ fn impossible_members_are_refused() {
 fn a_new_leader_waits_for_the_voters_before_it_counts_them() {
     for (ticks, refusal) in [
         (19, ChangeRefusal::NoEvidence(NodeId(4))),
-        (20, ChangeRefusal::NoQuorum { answering: 1, voters: 2, silent: NodeId(4) }),
+        (20, ChangeRefusal::NoQuorum { answering: 1, voters: 2, unreachable: NodeId(4) }),
     ] {
         let mut one = leading(members(&[1, 2, 3, 4], &[]));
         one.hear(2, 2, accepted(1));

@@ -188,7 +188,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }}: a key or lease is {{ $value | humanizeDuration }} past its expiry"
-          description: Locks of dead clients may pass on late.
+          description: Locks held by dead clients may be released late.
           runbook: docs/runbook.md#mmapdexpirylate
 
       - alert: MmapdSnapshotsRepeat
