@@ -80,8 +80,9 @@ pub(crate) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     let (runtime, standby) = start_with_standby("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
     let listener = start_threads("listener", 1)?;
-    let others = [nodes.handle(), listener.handle()];
-    let outcome = runtime.block_on(run(config, as_loaded, &resources, sources, others, standby));
+    let running =
+        run(config, as_loaded, &resources, sources, nodes.handle(), listener.handle(), standby);
+    let outcome = runtime.block_on(running);
     // All other tasks had time to finish.
     for runtime in [listener, runtime, nodes] {
         runtime.shutdown_timeout(Duration::from_millis(100));
@@ -134,7 +135,8 @@ async fn run(
     as_loaded: Config,
     resources: &Resources,
     sources: &Sources,
-    [nodes, listener]: [&Handle; 2],
+    nodes: &Handle,
+    listener: &Handle,
     standby: Standby,
 ) -> Result<Stop, Fatal> {
     let credentials = &resources.credentials;
