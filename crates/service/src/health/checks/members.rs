@@ -43,7 +43,7 @@ fn committing_voters(facts: &Facts) -> usize {
         let mut raised = Alarm::ALL.into_iter().filter(|alarm| report.raises(*alarm));
         member.voter
             && !raised.any(|alarm| alarm.kind().effect == Effect::CannotCommit)
-            && report.observed.as_ref().is_none_or(|it| it.unavailable.is_none())
+            && !report.is_unavailable()
             && !is_cut_off(member, report)
             && !is_too_old(facts, member)
             && !is_catching_up(report)
@@ -172,9 +172,9 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
         found.add(Failure, findings::MEMBER_TOO_OLD, Some(*id), observed);
     } else if report.raises(Alarm::NoSpace)
         || progress::waits_for_log(report)
-        || report.observed.as_ref().is_some_and(|it| it.unavailable.is_some())
+        || report.is_unavailable()
     {
-        // It cannot record a new term or entries, so it looks cut off or slow. Other findings name the cause.
+        // Such a node only looks cut off or slow. Other findings name the cause.
     } else if is_cut_off(member, report) {
         let observed = format!("Node {id} is running, but is cut off from leader {leader}.");
         found.add(Failure, findings::MEMBER_CUT_OFF, Some(*id), observed);

@@ -99,6 +99,11 @@ impl Report {
     fn raises(&self, alarm: Alarm) -> bool {
         self.status.alarms.iter().any(|name| name == alarm.as_str())
     }
+
+    /// Whether the node reports that it rejects all client requests.
+    fn is_unavailable(&self) -> bool {
+        self.observed.as_ref().is_some_and(|it| it.unavailable.is_some())
+    }
 }
 
 impl Facts {
