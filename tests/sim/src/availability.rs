@@ -7,14 +7,6 @@ use super::scripted::{Files, Lab, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
-/// Like `Lab::go_on`, with 25 ms for each tick.
-fn pass(lab: &mut Lab, ticks: u64) {
-    for _ in 0..ticks {
-        lab.now_us += 25_000;
-        lab.go_on(&ALL, 1);
-    }
-}
-
 fn unavailable(lab: &Lab) -> [Option<Unavailable>; 3] {
     ALL.map(|id| lab.nodes[&id].core.unavailable())
 }
@@ -25,11 +17,11 @@ fn a_removed_member_is_unavailable_until_it_is_added_again() {
         let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
         if !voter {
             lab.change(1, MemberChange::Set { id: NodeId(id), voter: Some(false), url: None });
-            pass(&mut lab, 20);
+            lab.wait_ms(&ALL, 500);
         }
         assert_eq!(unavailable(&lab), [None; 3]);
         lab.change(1, MemberChange::Remove { id: NodeId(id) });
-        pass(&mut lab, 200);
+        lab.wait_ms(&ALL, 5_000);
         let removed = ALL.map(|other| (other == id).then_some(Unavailable::Removed));
         assert_eq!(unavailable(&lab), removed, "node {id}, voter: {voter}");
 
@@ -37,7 +29,7 @@ fn a_removed_member_is_unavailable_until_it_is_added_again() {
         lab.put(leader, "color", "blue");
         let (url, incarnation) = (url(id), None);
         lab.change(leader, MemberChange::Add { id: NodeId(id), url, incarnation, promote: true });
-        pass(&mut lab, 200);
+        lab.wait_ms(&ALL, 5_000);
         assert_eq!(unavailable(&lab), [None; 3], "node {id}, voter: {voter}");
         assert!(lab.get(id, "color").is_some());
     }
@@ -47,7 +39,7 @@ fn a_removed_member_is_unavailable_until_it_is_added_again() {
 fn a_partitioned_member_does_not_consider_itself_removed() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.cut(3, &[1, 2]);
-    pass(&mut lab, 200);
+    lab.wait_ms(&ALL, 5_000);
     assert_eq!(unavailable(&lab), [None; 3]);
 }
 
@@ -57,11 +49,11 @@ fn a_leader_steps_down_if_the_stalled_sync_has_no_entries() {
     lab.put(1, "first", "1");
     lab.deliver(&ALL);
     lab.nodes.get_mut(&1).expect("it runs").slow = true;
-    pass(&mut lab, 100);
+    lab.wait_ms(&ALL, 2_500);
     assert!(lab.nodes[&1].job.is_some(), "the mark after the write is being synced");
     assert!(lab.leads(1), "no request waits");
     let put = lab.put(1, "second", "2");
-    pass(&mut lab, 100);
+    lab.wait_ms(&ALL, 2_500);
     assert!(lab.leads(2) || lab.leads(3));
     assert!(matches!(lab.answers.get(&put), Some(Answer::Write(Err(WriteError::NotLeader(_)), _))));
 }
@@ -72,17 +64,17 @@ fn requests_do_not_wait_for_the_stalled_disk_of_a_leader() {
     lab.nodes.get_mut(&1).expect("it runs").slow = true;
     let written = lab.put(1, "first", "1");
     let unwritten = lab.put(1, "second", "2");
-    pass(&mut lab, 100);
+    lab.wait_ms(&ALL, 2_500);
     assert!(lab.leads(2) || lab.leads(3));
     assert!(lab.is_written(written), "{:?}", lab.answers.get(&written));
     assert!(lab.get(2, "first").is_some());
     let answer = lab.answers.get(&unwritten);
     assert!(matches!(answer, Some(Answer::Write(Err(WriteError::NotLeader(_)), _))), "{answer:?}");
 
-    pass(&mut lab, 100);
+    lab.wait_ms(&ALL, 2_500);
     assert_eq!(unavailable(&lab), [Some(Unavailable::DiskStalled), None, None]);
     lab.finish_sync(1);
-    pass(&mut lab, 20);
+    lab.wait_ms(&ALL, 500);
     assert_eq!(unavailable(&lab), [None; 3]);
     assert!(ALL.iter().all(|id| lab.get(*id, "first").is_some()));
     assert!(ALL.iter().all(|id| lab.get(*id, "second").is_none()), "it was rejected");

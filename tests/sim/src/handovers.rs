@@ -43,15 +43,11 @@ fn only_a_voter_that_is_there_may_lead_next() {
 fn a_key_expires_neither_early_nor_much_later_while_leaders_change() {
     for every in [40, 60, 200] {
         let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
-        let pass = |lab: &mut Lab| {
-            lab.now_us += 25_000;
-            lab.go_on(&ALL, 1);
-        };
-        (0..100).for_each(|_| pass(&mut lab));
+        lab.wait_ms(&ALL, 2_500);
         lab.put_for(1, "short", "1", 3000);
         let (start_us, mut elections) = (lab.now_us, 0);
         for tick in 1..1000 {
-            pass(&mut lab);
+            lab.wait_ms(&ALL, 25);
             if tick > 4 && lab.get(1, "short").is_none() {
                 break;
             }

@@ -56,10 +56,7 @@ fn a_voter_with_only_a_lost_snapshot_does_not_restart_the_clock() {
     lab.campaigns(3, &[2]);
     lab.holds_snapshots = false;
     lab.net.extend(std::mem::take(&mut lab.late));
-    for _ in 0..600 {
-        lab.now_us += 25_000;
-        lab.go_on(&[2, 3], 1);
-    }
+    lab.wait_ms(&[2, 3], 15_000);
 
     let leader = lab.raft(2).leader().expect("one of them leads").0;
     let put = lab.put(leader, "next", "1");
