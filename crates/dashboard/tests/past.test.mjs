@@ -154,3 +154,21 @@ scenario("a change at the end of a long line is seen", async (open) => {
   const page = await open(node, "keys?key=line&tab=history");
   await until(() => texts(page, "del, ins"), ["old", "new"]);
 });
+
+scenario("the delayed URL update of an input does not undo a later navigation", async (open) => {
+  const then = await node.fill(1, () => ({ key: "typed/key", value: "1" }));
+  const page = await open(node, `keys?folder=typed/&revision=${then}`);
+  const { timers, hash } = await page.getByLabel("From revision").evaluate((input) => {
+    const [original, delayed] = [window.setTimeout, []];
+    window.setTimeout = (work) => delayed.push(work);
+    input.value = "1";
+    input.dispatchEvent(new Event("input"));
+    window.setTimeout = original;
+    // The timer fires after the URL has changed, but before the `hashchange` event.
+    location.hash = "#/leases";
+    for (const work of delayed) work();
+    return { timers: delayed.length, hash: location.hash };
+  });
+  assert.ok(timers > 0);
+  assert.equal(hash, "#/leases");
+});
