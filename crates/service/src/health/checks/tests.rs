@@ -184,6 +184,11 @@ fn the_verdict_and_the_tolerance_follow_the_members() {
     assert_eq!(full.tolerates, Some(0));
     let cut_off = expect(&["failure member-cut-off@3"], |it| it.report(3).status.leader = None);
     assert_eq!(cut_off.tolerates, Some(0));
+    let blocked = expect(&["failure member-not-serving@3"], |it| {
+        it.of(3).unavailable = Some("this node has been blocked".into());
+        it.report(3).status.leader = None;
+    });
+    assert_eq!(blocked.tolerates, Some(0));
     let old = expect(&["failure member-too-old@3"], |it| it.local.members[2].knows_rules = Some(1));
     assert_eq!(old.tolerates, Some(0));
     let demoted = expect(&["advice two-voters: mmapctl member promote 3"], |it| {
