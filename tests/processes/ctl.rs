@@ -14,6 +14,7 @@ mod history;
 mod import;
 mod input;
 mod jobs;
+mod members;
 mod permissions;
 mod put_warnings;
 mod quotas;

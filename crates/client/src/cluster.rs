@@ -253,7 +253,8 @@ impl Client {
 
     /// Adds a node as a learner. It becomes a voter once it has caught up.
     pub async fn add_member(&self, id: u64, url: &str) -> Result<Members, Error> {
-        let body = NewMember { id, url: url.to_owned(), ..NewMember::default() };
+        let role = Some(MemberRole::Voter);
+        let body = NewMember { id, url: url.to_owned(), role, incarnation: None };
         let call = Call::of_node(Method::POST, "/v1/cluster/members", Kind::SendOnce);
         self.json(call.json(&body)).await
     }
