@@ -4,6 +4,7 @@ import itertools
 import json
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,7 +17,7 @@ from support import text, until
 
 import mmapd
 from mmapd import Compare, Op
-from mmapd._protocol import EventParser
+from mmapd._protocol import EventParser, Request
 from mmapd.testing import Node
 
 
@@ -232,6 +233,13 @@ def test_a_write_whose_response_is_lost_applies_once(mmapd_node: Node, lossy_url
     with mmapd.Client([lossy_url, mmapd_node.url]) as db:
         db.put("a", "value", if_revision=0)
         assert db.list()["a"].version == 1
+
+
+def test_generated_idempotency_keys_begin_with_the_time() -> None:
+    before = int(time.time())
+    keys = {Request("PUT", "/").as_write().headers["idempotency-key"] for _ in range(100)}
+    assert len(keys) == 100
+    assert all(before <= int(key[:8], 16) <= time.time() for key in keys)
 
 
 def test_errors_say_whether_a_write_may_have_applied(db: mmapd.Client, lossy_url: str) -> None:

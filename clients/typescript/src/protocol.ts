@@ -66,9 +66,14 @@ export function putRequest(key: Key, value: Value, { ttl, lease, contentType }: 
   return { ...request, body, headers: { "content-type": contentType ?? type } };
 }
 
+/** Keys that begin with the time are adjacent in the server's B-tree, so it writes fewer pages. */
+const newIdempotencyKey = () =>
+  [Math.floor(Date.now() / 1000), ...crypto.getRandomValues(new Uint32Array(3))]
+    .map((part) => part.toString(16).padStart(8, "0"))
+    .join("");
+
 export function asWrite(request: Request, idempotencyKey?: string): Request {
-  // `randomUUID` is missing on pages without TLS.
-  const key = idempotencyKey || crypto.getRandomValues(new Uint32Array(4)).join("-");
+  const key = idempotencyKey || newIdempotencyKey();
   return { ...request, headers: { ...request.headers, "idempotency-key": key } };
 }
 

@@ -87,8 +87,11 @@ withNode("a write whose response is lost applies once", async (db, url) => {
   };
   await new Client({ endpoints: url, fetch: lossy }).put("a", 1, { ifRevision: 0 });
   losses = 1;
+  const before = Math.floor(Date.now() / 1000);
   const error = await new Client({ endpoints: url, fetch: lossy, deadline: 0 }).put("a", 2).catch((error) => error);
   assert.ok(error instanceof mmapd.UnavailableError && error.mayHaveApplied);
+  const generatedAt = Number.parseInt(error.idempotencyKey?.slice(0, 8) ?? "", 16);
+  assert.ok(before <= generatedAt && generatedAt <= Date.now() / 1000, "the key begins with the time");
   await db.put("a", 2, { idempotencyKey: error.idempotencyKey });
   assert.equal((await db.get("a"))?.version, 2);
   await assert.rejects(new Client({ endpoints: `${url}/kv` }).get("a"), mmapd.ConfigError);

@@ -1,6 +1,6 @@
 //! Random keys and pauses.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// 64 random bits, from the standard library's seeds for hash maps.
 fn random() -> u64 {
@@ -8,9 +8,15 @@ fn random() -> u64 {
     std::hash::RandomState::new().hash_one(0)
 }
 
-/// A unique idempotency key.
+#[expect(clippy::disallowed_methods, reason = "a client has no node clock")]
+fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// A unique idempotency key: the time in seconds, then 96 random bits. Keys that begin with the time
+/// are adjacent in the server's B-tree, so it writes fewer pages.
 pub(super) fn random_key() -> String {
-    format!("{:016x}{:016x}", random(), random())
+    format!("{:08x}{:08x}{:016x}", unix_seconds(), random() >> 32, random())
 }
 
 /// Scales a pause by a random factor between 0.5 and 1.
@@ -22,6 +28,19 @@ pub(super) fn jittered(pause: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_are_unique_and_begin_with_the_time() {
+        let before = unix_seconds();
+        let keys: std::collections::BTreeSet<String> = (0..100).map(|_| random_key()).collect();
+        assert_eq!(keys.len(), 100);
+        for key in keys {
+            assert!(
+                (before..=unix_seconds()).contains(&u64::from_str_radix(&key[..8], 16).unwrap()),
+                "{key}"
+            );
+        }
+    }
 
     #[test]
     fn pauses_are_shortened_to_half_at_most() {

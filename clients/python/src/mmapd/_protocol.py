@@ -3,8 +3,9 @@
 import base64
 import math
 import random
+import secrets
 import ssl
-import uuid
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -59,7 +60,8 @@ class Request:
     if_other_cluster: type[Error] = _errors.Compacted
 
     def as_write(self, idempotency_key: str | None = None) -> "Request":
-        self.headers["idempotency-key"] = idempotency_key or uuid.uuid4().hex
+        # Keys that begin with the time are adjacent in the server's B-tree, so it writes fewer pages.
+        self.headers["idempotency-key"] = idempotency_key or f"{int(time.time()):08x}{secrets.token_hex(12)}"
         return self
 
     def advance(self, cluster: str | None, received: int, **position: str | int | None) -> None:
