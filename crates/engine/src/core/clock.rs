@@ -8,7 +8,7 @@
 //! * It stands still without a leader, and for one step after a new one has begun to serve. If it
 //!   has run for [`GRACE_EVERY_US`] since the last long pause, it pauses for [`GRACE_US`] instead.
 //!   So clients that could not reach the cluster have time to renew their leases, and frequent
-//!   elections do not stop it.
+//!   elections do not stop it. A failed leadership transfer pauses it for one step.
 //! * Heartbeats and entries carry it to the followers. So the next leader continues where the last
 //!   one stopped.
 //! * Only entries store it. If something can expire, an idle cluster writes one every few minutes
@@ -55,6 +55,8 @@ struct Leading {
     entry_at_us: u64,
     /// Up to when it has counted, or until when it pauses. `None` while it does not serve.
     until_us: Option<u64>,
+    /// When its first pause ends. `None` until it begins to serve.
+    first_pause_end_us: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -151,7 +153,8 @@ impl ReplicatedClock {
         };
         self.begin_term(first);
         self.last_entry = first;
-        self.leading = Some(Leading { entry_at_us: now_us, until_us: None });
+        self.leading =
+            Some(Leading { entry_at_us: now_us, until_us: None, first_pause_end_us: None });
         self.publish();
     }
 
@@ -175,9 +178,13 @@ impl ReplicatedClock {
     pub(super) fn count(&mut self, served_until_us: Option<u64>, now_us: u64) {
         let Some(mut leading) = self.leading else { return };
         if let Some(served_us) = served_until_us {
-            let until_us = match leading.until_us {
-                Some(until_us) => until_us,
-                None => served_us.saturating_add(self.note_leader(self.counted.term)),
+            let until_us = match (leading.until_us, leading.first_pause_end_us) {
+                (Some(until_us), _) => until_us,
+                (None, Some(end_us)) => end_us.max(served_us.saturating_add(self.step_max_us)),
+                (None, None) => {
+                    let end_us = served_us.saturating_add(self.note_leader(self.counted.term));
+                    *leading.first_pause_end_us.insert(end_us)
+                }
             };
             self.counted.us = self.advanced(served_us.saturating_sub(until_us), leading, now_us);
             leading.until_us = Some(until_us.max(served_us));
@@ -276,6 +283,18 @@ mod tests {
         assert_eq!((clock.counted_ms(), clock.for_entry(start + GRACE_US - 1)), (7000, 7000));
         serve(&mut clock, start + GRACE_US + 3000);
         assert_eq!(clock.counted_ms(), 7003);
+    }
+
+    #[test]
+    fn a_failed_transfer_neither_repeats_nor_shortens_the_long_pause() {
+        let mut clock = ReplicatedClock::new((Term(1), 1000), STEP);
+        clock.lead(Term(2), 0, 0);
+        serve(&mut clock, 0);
+        for (resumed_us, runs_us) in [(600_000, GRACE_US), (5_000_000, 5_000_000 + STEP)] {
+            clock.count(None, resumed_us - STEP);
+            serve(&mut clock, resumed_us);
+            assert!(!clock.is_running(runs_us - 1) && clock.is_running(runs_us), "{resumed_us}");
+        }
     }
 
     #[test]
