@@ -275,7 +275,9 @@ impl Sim {
         let before = (core.raft().role(), core.raft().term());
         let mut result = event.map_or(Ok(()), |event| core.handle(event, &mut work));
         let after = (core.raft().role(), core.raft().term());
-        if is_quiet && !(work.packets.is_empty() && before == after) {
+        // Any tick may read a corrupt page while it looks for expired keys, which no node can predict.
+        let has_found_corruption = self.plan.rot && core.is_rebuilding();
+        if is_quiet && !has_found_corruption && !(work.packets.is_empty() && before == after) {
             let id = self.nodes[node].id;
             return Err(Violation(format!(
                 "{id} called a tick quiet, and {before:?} did something"
