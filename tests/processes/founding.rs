@@ -105,10 +105,10 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
     cluster.nodes[1].spawn();
     waits_for(&cluster.nodes[0], "node 3 at");
     let endpoint = format!("http://{}", cluster.nodes[0].addr);
-    let found = |id| ctl(&["--endpoint", &endpoint, "found", "--without", id]);
-    let refused = found("2,3");
+    let bootstrap = |ids| ctl(&["--endpoint", &endpoint, "bootstrap", "--without", ids]);
+    let refused = bootstrap("2,3");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("not a quorum"), "{refused:?}");
-    let founded = ctl(&["--endpoint", &endpoint, "bootstrap", "--without", "3"]);
+    let founded = bootstrap("3");
     assert!(founded.status.success(), "{founded:?}");
     for node in &mut cluster.nodes[..2] {
         node.wait_ready();

@@ -81,13 +81,6 @@ impl Builder {
         self
     }
 
-    /// See [`Builder::response_timeout`].
-    #[deprecated(since = "0.2.0", note = "use `response_timeout`")]
-    #[must_use]
-    pub fn patience(self, patience: Duration) -> Self {
-        self.response_timeout(patience)
-    }
-
     /// Sets the time after which the client makes no new attempt. The default is 30 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
@@ -134,13 +127,6 @@ impl Builder {
     pub fn idle_timeout(mut self, idle_timeout: Duration) -> Self {
         self.idle_timeout = idle_timeout;
         self
-    }
-
-    /// See [`Builder::idle_timeout`].
-    #[deprecated(since = "0.2.0", note = "use `idle_timeout`")]
-    #[must_use]
-    pub fn silence(self, silence: Duration) -> Self {
-        self.idle_timeout(silence)
     }
 
     /// Sets how many requests may be in progress, at least 1. The default is 64. Further requests
@@ -275,13 +261,6 @@ impl Builder {
         self
     }
 
-    /// See [`Builder::without_idempotency_keys`].
-    #[deprecated(since = "0.2.0", note = "use `without_idempotency_keys`")]
-    #[must_use]
-    pub fn unnamed(self) -> Self {
-        self.without_idempotency_keys()
-    }
-
     /// Builds the client. It does not connect yet.
     ///
     /// # Errors
@@ -311,15 +290,6 @@ mod tests {
         assert!(Client::new(Vec::<String>::new()).is_err());
         assert!(Client::new(["127.0.0.1:3001"]).is_err());
         assert!(Client::new(["http://127.0.0.1:3001/"]).is_ok());
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "programs that use the old names still compile")]
-    fn deprecated_names_set_the_same_options() {
-        let (idle, response) = (Duration::from_secs(1), Duration::from_secs(2));
-        let old = Client::builder(["http://a"]).silence(idle).patience(response).unnamed();
-        assert_eq!((old.idle_timeout, old.response_timeout), (idle, response));
-        assert!(!old.idempotency_keys);
     }
 
     #[test]

@@ -346,9 +346,6 @@ pub enum Command {
     Cluster(cluster::Cluster),
     /// Bootstrap a cluster without waiting for absent nodes.
     Bootstrap(bootstrap::Bootstrap),
-    /// The former name of `bootstrap`.
-    #[command(hide = true)]
-    Found(bootstrap::Bootstrap),
     /// Add, change and remove members.
     #[command(subcommand)]
     Member(cluster::Member),
@@ -435,7 +432,7 @@ impl Command {
             // `register` checks after it has started its command.
             Self::Register(_) => false,
             Self::Login(_) | Self::Context(_) => false,
-            Self::Bootstrap(_) | Self::Found(_) | Self::Playground(_) | Self::Version => false,
+            Self::Bootstrap(_) | Self::Playground(_) | Self::Version => false,
         }
     }
 
@@ -513,7 +510,7 @@ impl Command {
             Self::Health(it) => it.run(any).await,
             Self::Status => status::status(&contexts::without_learned(common)).await,
             Self::Cluster(it) => it.run(any).await,
-            Self::Bootstrap(it) | Self::Found(it) => it.run(common).await,
+            Self::Bootstrap(it) => it.run(common).await,
             Self::Member(it) => it.run(any).await,
             Self::Login(it) => it.run(common).await,
             Self::Context(it) => it.run(common),
