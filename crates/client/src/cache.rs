@@ -99,8 +99,7 @@ impl Snapshot {
     pub fn changes_since(&self, earlier: &Self) -> Vec<Difference> {
         let keys = earlier.entries.keys().chain(self.entries.keys());
         let changed: BTreeSet<_> = keys.filter(|key| earlier.get(key) != self.get(key)).collect();
-        let difference =
-            |key| Difference { from: earlier.get(key).cloned(), to: self.get(key).cloned() };
+        let difference = |key| Difference::new(earlier.get(key).cloned(), self.get(key).cloned());
         changed.into_iter().map(difference).collect()
     }
 

@@ -13,7 +13,7 @@ use super::body::Body;
 use super::error::Error;
 use super::origin::{ClusterId, Origin, Use};
 use super::path::escape;
-use super::random::random_key;
+use super::random::idempotency_key;
 use super::task::locked;
 
 /// Whether a request is safe to retry when its outcome is unknown.
@@ -126,7 +126,7 @@ impl Call {
     /// Makes a lock request take a new place in the queue. Other requests stay as they are.
     pub(super) fn requeued(self) -> Self {
         let Some(QueueKey(shared)) = &self.queue_key else { return self };
-        let key = locked(shared).insert(random_key()).clone();
+        let key = locked(shared).insert(idempotency_key()).clone();
         self.header("idempotency-key", key)
     }
 

@@ -11,8 +11,8 @@ use super::call::{Call, Kind};
 use super::error::Error;
 use super::transport::Client;
 use api::answers::{
-    self, CallerBody, ClusterBody, Compaction, Finding, Leader, LogBody, Role, ScrubBody,
-    StatusBody,
+    self, CallerBody, ClusterBody, Compaction, Duplicate, Finding, Leader, LogBody, Replaced, Role,
+    ScrubBody, StatusBody,
 };
 use api::requests::{
     AdmittedIds, HandoverRequest, LeftOut, LogRequest, MemberPatch, MemberRole, MemberSet,
@@ -23,6 +23,7 @@ use api::show_duration;
 /// The status of the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StatusBody")]
+#[non_exhaustive]
 pub struct Status {
     /// The node's id.
     pub id: u64,
@@ -58,11 +59,23 @@ pub struct Status {
     pub version: String,
     /// The time since the process started.
     pub uptime_seconds: u64,
+    /// The feature version under which the node applies entries.
+    pub rules: u8,
+    /// The newest feature version that the node supports.
+    pub knows_rules: u8,
+    /// Whether `cluster.hold_upgrade` keeps the node at an older feature version.
+    pub upgrade_held: bool,
+    /// The entries that caused the alarm `entries-replaced`.
+    pub replaced: Vec<Replaced>,
+    /// The members that caused the alarm `duplicate-member`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub duplicates: Vec<Duplicate>,
 }
 
 /// A member of the cluster, as seen by the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "answers::Member")]
+#[non_exhaustive]
 pub struct Member {
     /// The member's id.
     pub id: u64,
@@ -82,11 +95,21 @@ pub struct Member {
     pub lag: Option<u64>,
     /// The time since its last message.
     pub last_contact_ms: Option<u64>,
+    /// Whether the leader can reach the member, if known.
+    pub answers: Option<bool>,
+    /// The member's mmapd version, if known.
+    pub version: Option<String>,
+    /// The newest feature version that the member supports, if known.
+    pub knows_rules: Option<u8>,
+    /// Whether the member is holding back the upgrade. Only set by [`Members::hear`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upgrade_held: bool,
 }
 
 /// All members of the cluster, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "ClusterBody")]
+#[non_exhaustive]
 pub struct Members {
     /// The cluster's id, in hex.
     pub cluster_id: String,
@@ -98,6 +121,11 @@ pub struct Members {
     pub leader: Option<u64>,
     /// Whether a membership change is in progress.
     pub changing: bool,
+    /// The feature version under which the node applies entries.
+    pub rules: u8,
+    /// The node that supplied the member details: the leader, or the responding node if it could
+    /// not reach the leader.
+    pub told_by: u64,
     /// The members, ordered by id.
     pub members: Vec<Member>,
 }
@@ -149,6 +177,11 @@ impl From<StatusBody> for Status {
             alarms: answer.alarms,
             version: answer.version,
             uptime_seconds: answer.uptime_seconds,
+            rules: answer.rules,
+            knows_rules: answer.knows_rules,
+            upgrade_held: answer.upgrade_held,
+            replaced: answer.replaced,
+            duplicates: answer.duplicates,
         }
     }
 }
@@ -165,6 +198,10 @@ impl From<answers::Member> for Member {
             next_index: answer.next_index,
             lag: answer.lag,
             last_contact_ms: answer.last_contact_ms,
+            answers: answer.answers,
+            version: answer.version,
+            knows_rules: answer.knows_rules,
+            upgrade_held: false,
         }
     }
 }
@@ -177,6 +214,8 @@ impl From<ClusterBody> for Members {
             term: answer.term,
             leader: answer.leader,
             changing: answer.changing,
+            rules: answer.rules,
+            told_by: answer.told_by,
             members: answer.members.into_iter().map(Member::from).collect(),
         }
     }

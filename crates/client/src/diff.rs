@@ -13,31 +13,25 @@ use api::answers::{self, DiffPage, Reason};
 
 /// A key at two revisions. It exists in at least one of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct Difference {
     /// The key at the first revision.
     pub from: Option<Entry>,
     /// The key at the second revision.
     pub to: Option<Entry>,
-}
-
-/// A [`Difference`] with the cause of the key's last change between the two revisions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct AttributedDifference {
-    /// The key at both revisions.
-    #[serde(flatten)]
-    pub difference: Difference,
-    /// `None` if the node is older than version 0.4.0.
+    /// The cause of the key's last change between the two revisions, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
-    /// The name of the caller who requested the change, if that is known.
+    /// The name of the caller who requested that change, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }
 
-impl From<Difference> for AttributedDifference {
-    fn from(difference: Difference) -> Self {
-        Self { difference, reason: None, by: None }
+impl Difference {
+    /// A difference whose cause is unknown.
+    #[must_use]
+    pub fn new(from: Option<Entry>, to: Option<Entry>) -> Self {
+        Self { from, to, reason: None, by: None }
     }
 }
 
@@ -74,8 +68,7 @@ impl Client {
 }
 
 impl Diff {
-    /// Also reports keys whose lease changed, or that gained or lost a TTL. Nodes older than version
-    /// 0.6.0 do not report these.
+    /// Also reports keys whose lease changed, or that gained or lost a TTL.
     #[must_use]
     pub fn lifetimes(self) -> Self {
         Self { lifetimes: true, ..self }
@@ -83,19 +76,14 @@ impl Diff {
 
     /// The next key that was created or deleted, or has another value or content type.
     pub async fn next(&mut self) -> Result<Option<Difference>, Error> {
-        Ok(self.next_attributed().await?.map(|found| found.difference))
-    }
-
-    /// Like [`Self::next`], and also returns who changed the key last.
-    pub async fn next_attributed(&mut self) -> Result<Option<AttributedDifference>, Error> {
         loop {
             if let Some(answers::Difference { from, to, reason, by }) = self.page.next() {
                 let [from, to] = [from, to].map(|side| side.map(Entry::try_from).transpose());
-                let mut difference = Difference { from: from?, to: to? };
+                let mut difference = Difference { from: from?, to: to?, reason, by };
                 self.client
                     .scope
                     .strip_entries(difference.from.iter_mut().chain(&mut difference.to));
-                return Ok(Some(AttributedDifference { difference, reason, by }));
+                return Ok(Some(difference));
             }
             let Some(after) = &self.after else { return Ok(None) };
             let mut call = self.call.clone().query("after", after);
@@ -105,13 +93,7 @@ impl Diff {
             if self.lifetimes {
                 call = call.query("lifetimes", "true");
             }
-            let answer = match self.client.answer(call).await {
-                Err(Error::Refused(problem)) if self.lifetimes && problem.status == 400 => {
-                    self.lifetimes = false;
-                    continue;
-                }
-                answer => answer?,
-            };
+            let answer = self.client.answer(call).await?;
             let page: DiffPage = answer.read()?;
             self.call = self.call.clone().origin(Use::Position, answer.cluster);
             self.after = page.next.map(|next| percent_decode_str(&next).collect());

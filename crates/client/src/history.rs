@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use reqwest::Method;
-use serde::Deserialize;
 
 use super::call::{Call, Kind};
 use super::error::Error;
@@ -15,6 +14,7 @@ use api::answers::{self, ChangeKind, PastChange, Reason, RevisionPage};
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Change {
     /// Whether the key was written or deleted.
     pub kind: ChangeKind,
@@ -36,9 +36,38 @@ pub struct Change {
     pub prev_revision: Option<u64>,
     /// The cause.
     pub reason: Reason,
+    /// The wall-clock time of the change according to one node, such as `2026-01-31T12:00:00Z`. Only
+    /// the history has it, except for changes made by version 0.1.0.
+    pub at: Option<String>,
+    /// The name of the caller who requested the change. Only the history has it, except for anonymous
+    /// callers, an expiry, the end of a lease, and changes before feature version 7.
+    pub by: Option<String>,
 }
 
 impl Change {
+    /// A requested change that left the key as `entry`, or deleted it.
+    #[must_use]
+    pub fn new(key: Bytes, revision: u64, entry: Option<Entry>) -> Self {
+        let kind = if entry.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
+        let (version, create_revision) =
+            entry.as_ref().map(|it| (it.version, it.create_revision)).unzip();
+        let (value, content_type) = entry.map(|it| (it.value, it.content_type)).unwrap_or_default();
+        Self {
+            kind,
+            revision,
+            key,
+            value,
+            content_type,
+            version,
+            create_revision,
+            prev: None,
+            prev_revision: None,
+            reason: Reason::Request,
+            at: None,
+            by: None,
+        }
+    }
+
     /// A change from the history of `key`.
     fn of_past(key: &Bytes, change: PastChange) -> Result<Self, Error> {
         Ok(Self {
@@ -52,12 +81,15 @@ impl Change {
             prev: None,
             prev_revision: change.prev_revision,
             reason: change.reason,
+            at: change.at,
+            by: change.by,
         })
     }
 }
 
 /// One page of the history of a key, newest change first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct History {
     /// The changes.
     pub changes: Vec<Change>,
@@ -67,34 +99,8 @@ pub struct History {
     pub next_before: Option<u64>,
     /// The history contains the changes after this revision.
     pub oldest_revision: u64,
-}
-
-/// A page of history with the times and callers of its changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct DatedHistory {
-    /// The page.
-    pub history: History,
-    /// The wall-clock time of each change according to one node, such as `2026-01-31T12:00:00Z`.
-    /// `None` for changes made by version 0.1.0.
-    pub times: Vec<Option<String>>,
-    /// The name of the caller who requested each change. `None` for anonymous callers, for an expiry
-    /// or the end of a lease, and for changes before feature version 7.
-    pub by: Vec<Option<String>>,
-    /// The time of the oldest retained change of any key. `None` if the history was never trimmed,
-    /// that time is unknown, or the node is older than version 0.5.0.
-    pub complete_since: Option<String>,
-}
-
-/// A page of revisions with the time since which the history is complete.
-#[derive(Clone, Debug, Deserialize)]
-#[non_exhaustive]
-pub struct DatedRevisions {
-    /// The page.
-    #[serde(flatten)]
-    pub page: RevisionPage,
-    /// The time of the oldest retained change of any key. `None` if the history was never trimmed,
-    /// that time is unknown, or the node is older than version 0.5.0.
+    /// The time of the oldest retained change of any key. `None` if the history was never trimmed, or
+    /// that time is unknown.
     pub complete_since: Option<String>,
 }
 
@@ -165,21 +171,6 @@ impl Past {
         self.call = self.call.query("consistency", consistency.as_str());
         self
     }
-
-    /// Sends the request, and also returns when each change happened and who requested it.
-    pub async fn dated(self) -> Result<DatedHistory, Error> {
-        let past: answers::Past = self.client.json(self.call).await?;
-        let times = past.items.iter().map(|change| change.at.clone()).collect();
-        let by = past.items.iter().map(|change| change.by.clone()).collect();
-        let changes = past.items.into_iter().map(|change| Change::of_past(&self.key, change));
-        let history = History {
-            changes: changes.collect::<Result<_, _>>()?,
-            revision: past.revision,
-            next_before: past.next_before,
-            oldest_revision: past.oldest_revision,
-        };
-        Ok(DatedHistory { history, times, by, complete_since: past.complete_since })
-    }
 }
 
 impl IntoFuture for Past {
@@ -187,7 +178,17 @@ impl IntoFuture for Past {
     type IntoFuture = Answer<History>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(self.dated().await?.history) })
+        Box::pin(async move {
+            let past: answers::Past = self.client.json(self.call).await?;
+            let changes = past.items.into_iter().map(|change| Change::of_past(&self.key, change));
+            Ok(History {
+                changes: changes.collect::<Result<_, _>>()?,
+                revision: past.revision,
+                next_before: past.next_before,
+                oldest_revision: past.oldest_revision,
+                complete_since: past.complete_since,
+            })
+        })
     }
 }
 
@@ -213,16 +214,6 @@ impl Revisions {
             self.call.number("before", revision).origin(Use::Position, self.client.cluster_id());
         self
     }
-
-    /// Sends the request, and also returns since when the history is complete.
-    pub async fn dated(self) -> Result<DatedRevisions, Error> {
-        let mut dated: DatedRevisions = self.client.json(self.call).await?;
-        for item in &mut dated.page.items {
-            self.client.scope.strip_fields(&mut item.key, &mut item.key_b64);
-            self.client.scope.strip_fields(&mut item.last_key, &mut item.last_key_b64);
-        }
-        Ok(dated)
-    }
 }
 
 impl IntoFuture for Revisions {
@@ -230,6 +221,13 @@ impl IntoFuture for Revisions {
     type IntoFuture = Answer<RevisionPage>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(self.dated().await?.page) })
+        Box::pin(async move {
+            let mut page: RevisionPage = self.client.json(self.call).await?;
+            for item in &mut page.items {
+                self.client.scope.strip_fields(&mut item.key, &mut item.key_b64);
+                self.client.scope.strip_fields(&mut item.last_key, &mut item.last_key_b64);
+            }
+            Ok(page)
+        })
     }
 }

@@ -104,11 +104,11 @@ pub use cache::{Cache, Snapshot};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
 pub use connect::ConnectFailure;
 pub use counters::{Counted, Increment};
-pub use diff::{AttributedDifference, Diff, Difference};
+pub use diff::{Diff, Difference};
 pub use enrollment::{ClusterCa, Enrolled, Enrollment, JoinTokenBody};
 pub use error::{Error, Outcome, Problem};
 pub use guard::{Deadlines, HoldOptions, LockGuard};
-pub use history::{Change, DatedHistory, DatedRevisions, History, Past, Revisions};
+pub use history::{Change, History, Past, Revisions};
 pub use keys::{Delete, Get, Meta, Put, Raw, Touch, Value};
 pub use leases::{Lease, LeaseInfo, Leases};
 pub use locks::{Lock, LockInfo, LockOptions, Locks, Waiter};
@@ -123,7 +123,7 @@ pub use token_command::TokenCommand;
 pub use transport::{Client, url_without_user};
 pub use txn::{Cmp, Compare, Op, OpResult, Txn, TxnResult};
 pub use types::{Consistency, Deleted, Entry, Touched, Written};
-pub use versions::{Program, Programs, Running, Upgrade};
+pub use versions::Upgrade;
 pub use watch::{Event, Watch, WatchRequest};
 
 /// The examples of the manual compile.

@@ -15,7 +15,7 @@ fn unix_seconds() -> u64 {
 
 /// A unique idempotency key: the time in seconds, then 96 random bits. Keys that begin with the time
 /// are adjacent in the server's B-tree, so it writes fewer pages.
-pub(super) fn random_key() -> String {
+pub(super) fn idempotency_key() -> String {
     format!("{:08x}{:08x}{:016x}", unix_seconds(), random() >> 32, random())
 }
 
@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn keys_are_unique_and_begin_with_the_time() {
         let before = unix_seconds();
-        let keys: std::collections::BTreeSet<String> = (0..100).map(|_| random_key()).collect();
+        let keys: std::collections::BTreeSet<String> =
+            (0..100).map(|_| idempotency_key()).collect();
         assert_eq!(keys.len(), 100);
         for key in keys {
             assert!(

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::ser::Serializer;
 use serde_json::{Map, Value};
 
-use super::history::{Change, DatedHistory, History};
+use super::history::{Change, History};
 use super::locks::Lock;
 use super::types::Entry;
 use super::watch::Event;
@@ -79,6 +79,9 @@ impl Change {
         }
         object.extend(self.prev.as_ref().map(|prev| ("prev".to_owned(), prev.object().into())));
         object.insert("reason".into(), serde_json::to_value(self.reason).unwrap_or_default());
+        for (name, text) in [("at", &self.at), ("by", &self.by)] {
+            object.extend(text.as_deref().map(|text| (name.to_owned(), text.into())));
+        }
         object
     }
 }
@@ -100,44 +103,21 @@ impl Serialize for Event {
     }
 }
 
-impl History {
-    fn show<S: Serializer>(
-        &self,
-        changes: impl Serialize,
-        complete_since: Option<&str>,
-        out: S,
-    ) -> Result<S::Ok, S::Error> {
+impl Serialize for History {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Json<'a, C> {
+        struct Json<'a> {
             revision: u64,
             oldest_revision: u64,
             #[serde(skip_serializing_if = "Option::is_none")]
             complete_since: Option<&'a str>,
             #[serde(skip_serializing_if = "Option::is_none")]
             next_before: Option<u64>,
-            changes: C,
+            changes: &'a [Change],
         }
-        let Self { changes: _, revision, next_before, oldest_revision } = *self;
+        let Self { ref changes, revision, next_before, oldest_revision, .. } = *self;
+        let complete_since = self.complete_since.as_deref();
         Json { revision, oldest_revision, complete_since, next_before, changes }.serialize(out)
-    }
-}
-
-impl Serialize for History {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        self.show(&self.changes, None, out)
-    }
-}
-
-impl Serialize for DatedHistory {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let dated = |((change, at), by): ((&Change, &Option<String>), &Option<String>)| {
-            let mut object = change.object();
-            object.extend(at.as_ref().map(|at| ("at".to_owned(), at.as_str().into())));
-            object.extend(by.as_ref().map(|by| ("by".to_owned(), by.as_str().into())));
-            object
-        };
-        let changes = self.history.changes.iter().zip(&self.times).zip(&self.by).map(dated);
-        self.history.show(changes.collect::<Vec<_>>(), self.complete_since.as_deref(), out)
     }
 }
 

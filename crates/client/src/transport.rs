@@ -12,7 +12,7 @@ use super::error::Error;
 use super::origin::{ClusterId, Grant, SeenClusters, Use};
 use super::pool::Pools;
 use super::queue::RequestQueue;
-use super::random::random_key;
+use super::random::idempotency_key;
 use super::releases::Releases;
 use super::retries::Retries;
 use super::scope::Scope;
@@ -144,7 +144,7 @@ impl Client {
     /// request again later.
     pub(super) fn named(&self, call: Call) -> Call {
         if self.inner.settings.idempotency_keys {
-            call.header("idempotency-key", random_key())
+            call.header("idempotency-key", idempotency_key())
         } else {
             call
         }

@@ -428,6 +428,8 @@ impl TryFrom<WatchEvent<'_>> for Change {
             prev: prev.transpose()?,
             prev_revision: None,
             reason: event.reason.into(),
+            at: None,
+            by: None,
             key,
         })
     }

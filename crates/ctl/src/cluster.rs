@@ -11,7 +11,7 @@ use super::show;
 use super::{Common, Failure, Output, program};
 use api::findings::{Effect, Kind, MEMBER_UNREACHABLE};
 use api::show_duration;
-use client::{HealthFinding, Program, Programs, Role};
+use client::{HealthFinding, Members, Role};
 
 /// How long to wait for the status of a node. After that it is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl Cluster {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let all = match self.about {
             Some(About::Upgrade { finalize: true }) => common.client()?.finalize_upgrade().await?,
-            Some(_) | None => common.client()?.programs().await.map_err(Failure::of_read)?,
+            Some(_) | None => common.client()?.members().await.map_err(Failure::of_read)?,
         };
         match self.about {
             None => list(common, all).await,
@@ -72,26 +72,26 @@ impl Cluster {
 
 /// Prints the members' versions and which members block the next feature version. Queries each
 /// member, and falls back to the leader's view for those that are unreachable from here.
-async fn upgrade(common: &Common, mut all: Programs, finalize: bool) -> Result<(), Failure> {
+async fn upgrade(common: &Common, mut all: Members, finalize: bool) -> Result<(), Failure> {
     let node = |url: &str| {
         let client =
             common.client_of([url.to_owned()])?.timeout(STATUS_TIMEOUT).deadline(STATUS_TIMEOUT);
         Ok::<_, Failure>(client.response_timeout(Duration::ZERO).build()?)
     };
-    let leader = all.members.iter().find(|it| Some(it.member.id) == all.leader);
+    let leader = all.members.iter().find(|it| Some(it.id) == all.leader);
     if let Some(leader) = leader
-        && let Ok(known) = node(&leader.member.url)?.programs().await
+        && let Ok(known) = node(&leader.url)?.members().await
     {
         all = known;
     }
     let mut asked = Vec::new();
-    for Program { member, .. } in &all.members {
+    for member in &all.members {
         let (id, node) = (member.id, node(&member.url)?);
-        asked.push((id, tokio::spawn(async move { node.running().await })));
+        asked.push((id, tokio::spawn(async move { node.status().await })));
     }
     for (id, answer) in asked {
-        if let Ok(Ok(running)) = answer.await {
-            all.hear(id, &running);
+        if let Ok(Ok(status)) = answer.await {
+            all.hear(id, &status);
         }
     }
     let upgrade = all.upgrade();
@@ -106,8 +106,8 @@ async fn upgrade(common: &Common, mut all: Programs, finalize: bool) -> Result<(
     if common.output == Output::Json {
         return show::json(&upgrade);
     }
-    let row = |it: &Program| {
-        let id = it.member.id;
+    let row = |it: &client::Member| {
+        let id = it.id;
         let state = if upgrade.outdated.contains(&id) {
             "too old, receives no entries".into()
         } else if upgrade.waits_for.contains(&id) {
@@ -143,18 +143,18 @@ async fn upgrade(common: &Common, mut all: Programs, finalize: bool) -> Result<(
     })
 }
 
-pub(super) fn version(program: &Program) -> String {
-    show::maybe(program.version.as_ref().map(|version| show::text(version.as_bytes())))
+pub(super) fn version(member: &client::Member) -> String {
+    show::maybe(member.version.as_ref().map(|version| show::text(version.as_bytes())))
 }
 
 /// Prints the members with their faults. Only the health check knows those, because a leader does
 /// not learn its followers' alarms. It also finds a dead member before any timeout has expired.
-async fn list(common: &Common, mut all: Programs) -> Result<(), Failure> {
+async fn list(common: &Common, mut all: Members) -> Result<(), Failure> {
     let mut findings = Vec::new();
     if let Ok(Ok(health)) = timeout(STATUS_TIMEOUT, common.client()?.health()).await {
         findings = health.findings;
     }
-    for it in all.members.iter_mut().filter(|it| has(&findings, MEMBER_UNREACHABLE, it.member.id)) {
+    for it in all.members.iter_mut().filter(|it| has(&findings, MEMBER_UNREACHABLE, it.id)) {
         it.answers = Some(false);
     }
     table(common, &all, &findings)
@@ -164,23 +164,21 @@ fn has(findings: &[HealthFinding], kind: Kind, member: u64) -> bool {
     findings.iter().any(|found| found.name == kind.name && found.member == Some(member))
 }
 
-fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<(), Failure> {
+fn table(common: &Common, all: &Members, findings: &[HealthFinding]) -> Result<(), Failure> {
     if common.output == Output::Json {
         return show::json(all);
     }
-    let row = |it: &Program| {
-        let (version, answers) = (version(it), it.answers);
-        let it = &it.member;
+    let row = |it: &client::Member| {
         let fault = Kind::all()
             .find(|kind| kind.effect >= Effect::CannotServe && has(findings, *kind, it.id));
         // A new leader counts from 0 for a member that has not responded to it yet.
-        let lag = it.lag.filter(|_| answers != Some(false) || it.match_index != Some(0));
+        let lag = it.lag.filter(|_| it.answers != Some(false) || it.match_index != Some(0));
         let contact = it.last_contact_ms.map(|ms| show_duration(Duration::from_millis(ms)));
         vec![
             it.id.to_string(),
             show::text(it.url.as_bytes()),
             role(it.role),
-            match (answers, fault) {
+            match (it.answers, fault) {
                 (Some(false), _) => unreachable(common, "silent"),
                 (_, Some(fault)) => fault.name.into(),
                 (Some(true), None) => "ok".into(),
@@ -189,13 +187,13 @@ fn table(common: &Common, all: &Programs, findings: &[HealthFinding]) -> Result<
             if it.voter { "yes" } else { "no" }.into(),
             show::maybe(lag),
             show::maybe(contact),
-            version,
+            version(it),
         ]
     };
     let rows: Vec<_> = all.members.iter().map(row).collect();
     show::table(&["ID", "URL", "ROLE", "STATE", "VOTER", "LAG", "LAST CONTACT", "VERSION"], &rows)?;
     let changing = if all.changing { ", a change is in progress" } else { "" };
-    let (term, node) = (all.term, if all.told_by == 0 { all.node } else { all.told_by });
+    let (term, node) = (all.term, all.told_by);
     show::line(&format!(
         "cluster {}, term {term}, as seen by node {node}{changing}",
         all.cluster_id
@@ -274,7 +272,7 @@ impl Member {
         let url_of = |url: &str| common.member_url(url);
         let members = match self {
             Self::List => {
-                return list(common, client.programs().await.map_err(Failure::of_read)?).await;
+                return list(common, client.members().await.map_err(Failure::of_read)?).await;
             }
             Self::Add { id, url } => client.add_member(*id, &url_of(url)).await?,
             Self::Promote { id } => client.set_voter(*id, true).await?,
@@ -294,7 +292,7 @@ impl Member {
                 changed.map_err(|error| Failure::from(error).reworded(FORCE, &first))?
             }
         };
-        table(common, &members.into(), &[])
+        table(common, &members, &[])
     }
 }
 

@@ -97,7 +97,7 @@ impl Context {
         if let MemberSource::Roster = source {
             return Ok(client.ca().await?.endpoints);
         }
-        let members = client.programs().await?.members.into_iter().map(|it| it.member);
+        let members = client.members().await?.members.into_iter();
         // Nothing may ever have responded at a learner's address, so it gets no credentials.
         let proven = members.filter(|it| it.voter || self.endpoints.contains(&it.url));
         Ok(proven.map(|it| it.url).collect())

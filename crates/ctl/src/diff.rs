@@ -14,7 +14,7 @@ use super::past::When;
 use super::plan::same_content;
 use super::prefix::Prefix;
 use super::{ArchiveReader, ArchivedChange, Common, Failure, Output, advice, show};
-use client::{AttributedDifference, Difference, Entry};
+use client::{Difference, Entry};
 use keyrange::KeyRange;
 
 /// How many rows are collected before the widths of the columns are set.
@@ -70,7 +70,7 @@ impl Diff {
         let mut diff = client.diff(prefix, from, self.to);
         let mut printer = Printer::new(common.output);
         while !show::gone()
-            && let Some(found) = diff.next_attributed().await.map_err(Failure::of_read)?
+            && let Some(found) = diff.next().await.map_err(Failure::of_read)?
         {
             printer.print(&found)?;
         }
@@ -81,7 +81,7 @@ impl Diff {
 /// Folds a sequence of changes into what `GET /v1/diff` returns for it. Its size depends on the
 /// keys that exist at either end, not on the number of changes.
 #[derive(Default)]
-pub(super) struct Differences(BTreeMap<Bytes, AttributedDifference>);
+pub(super) struct Differences(BTreeMap<Bytes, Difference>);
 
 impl Differences {
     pub(super) fn add(&mut self, change: ArchivedChange) -> ControlFlow<()> {
@@ -89,14 +89,14 @@ impl Differences {
         let mut slot = match self.0.entry(key) {
             Slot::Occupied(slot) => slot,
             Slot::Vacant(slot) => {
-                slot.insert_entry(Difference { from: before.map(|it| it.entry), to: None }.into())
+                slot.insert_entry(Difference::new(before.map(|it| it.entry), None))
             }
         };
         let found = slot.get_mut();
-        found.difference.to = after.map(|it| it.entry);
+        found.to = after.map(|it| it.entry);
         found.reason = Some(reason);
         found.by = by;
-        if found.difference == (Difference { from: None, to: None }) {
+        if found.from.is_none() && found.to.is_none() {
             slot.remove();
         }
         ControlFlow::Continue(())
@@ -106,9 +106,9 @@ impl Differences {
     pub(super) fn finish(
         self,
         is_same: fn(&Entry, &Entry) -> bool,
-    ) -> impl Iterator<Item = AttributedDifference> {
-        self.0.into_values().filter(move |found| match &found.difference {
-            Difference { from: Some(from), to: Some(to) } => !is_same(from, to),
+    ) -> impl Iterator<Item = Difference> {
+        self.0.into_values().filter(move |found| match found {
+            Difference { from: Some(from), to: Some(to), .. } => !is_same(from, to),
             Difference { .. } => true,
         })
     }
@@ -126,8 +126,8 @@ impl Printer {
         Self { output, table, rows: Vec::new() }
     }
 
-    fn print(&mut self, found: &AttributedDifference) -> Result<(), Failure> {
-        let Difference { from, to } = &found.difference;
+    fn print(&mut self, found: &Difference) -> Result<(), Failure> {
+        let Difference { from, to, .. } = found;
         let (change, key) = match (from, to) {
             (Some(_), Some(entry)) => ("changed", &entry.key),
             (None, Some(entry)) => ("created", &entry.key),

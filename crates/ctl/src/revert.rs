@@ -121,10 +121,10 @@ impl Revert {
         for entry in current {
             let from = old.remove(&entry.key);
             if !from.as_ref().is_some_and(|old| same_content_and_lifetime(old, &entry)) {
-                found.push(Difference { from, to: Some(entry) });
+                found.push(Difference::new(from, Some(entry)));
             }
         }
-        found.extend(old.into_values().map(|old| Difference { from: Some(old), to: None }));
+        found.extend(old.into_values().map(|old| Difference::new(Some(old), None)));
         Ok((revision, found))
     }
 
@@ -160,8 +160,7 @@ impl Revert {
         };
         let retry = format!("run the command again with --revision {revision}");
         if self.only_missing {
-            let plan =
-                plan(client, vec![Difference { from: Some(old), to: current }], true).await?;
+            let plan = plan(client, vec![Difference::new(Some(old), current)], true).await?;
             return plan.run(common, &self.apply, &retry).await;
         }
         let change = Change::put(Entry { lease: None, ttl: None, ..old.clone() }, current.as_ref());
@@ -213,7 +212,7 @@ pub(super) async fn plan(
     let may_be_hidden = is_alive.values().any(|it| !it) && !sees_all_leases(client).await?;
     let or_hidden = if may_be_hidden { ", or belongs to another owner" } else { "" };
     let mut plan = Plan { only_missing, ..Plan::default() };
-    for Difference { from, to } in differences {
+    for Difference { from, to, .. } in differences {
         match from {
             None if only_missing => {}
             Some(old) if only_missing && to.is_some() => {

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::cluster::{STATUS_TIMEOUT, role, unreachable, version};
 use super::endpoints::{Clusters, node_client, node_clients};
 use super::{Common, Failure, Output, show};
-use client::{Client, ConnectFailure, Error, Program, Running, url_without_user};
+use client::{Client, ConnectFailure, Error, Member, Status, url_without_user};
 
 const TLS_ERRORS: [ConnectFailure; 4] = [
     ConnectFailure::ServerLacksTls,
@@ -29,8 +29,8 @@ const HEAD: [&str; 13] = [
 pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     let mut asked = Vec::new();
     for (url, node) in common.endpoints.iter().zip(node_clients(common, STATUS_TIMEOUT)?) {
-        let running = node.clone();
-        asked.push((url, node, tokio::spawn(async move { running.running().await })));
+        let client = node.clone();
+        asked.push((url, node, tokio::spawn(async move { client.status().await })));
     }
     let mut rows = Vec::new();
     let mut clusters = Clusters::default();
@@ -48,7 +48,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
                 Err(error) => json!({"endpoint": url, "error": error.to_string()}),
             })?;
         }
-        let cluster = answer.as_ref().ok().map(|it| it.status.cluster_id.clone());
+        let cluster = answer.as_ref().ok().map(|it| it.cluster_id.clone());
         if let Some(cluster) = &cluster {
             clusters.add(cluster, url);
             answered.get_or_insert(node);
@@ -58,7 +58,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         replaced.extend(known.map(|it| (it.node, it.first_index, it.last_index)));
         duplicates.extend(answer.iter().flat_map(|status| &status.duplicates).cloned());
         match answer {
-            Ok(running) => ids.push(running.status.id),
+            Ok(status) => ids.push(status.id),
             Err(error) => errors.push((url.clone(), error)),
         }
     }
@@ -111,60 +111,57 @@ fn rejection(error: &Error) -> Option<&'static str> {
 /// from other nodes, so they do not affect the exit code.
 async fn others(common: &Common, node: &Client, known: &[u64]) -> Vec<Vec<String>> {
     // Without permission to list the members, show only the endpoints.
-    let Ok(all) = node.programs().await else { return Vec::new() };
+    let Ok(all) = node.members().await else { return Vec::new() };
     let is_endpoint = |url: &str| {
         let same = |it: &String| it.trim_end_matches('/') == url.trim_end_matches('/');
         common.endpoints.iter().any(same)
     };
     let mut asked = Vec::new();
-    for program in all.members {
-        let member = &program.member;
+    for member in all.members {
         if known.contains(&member.id) || is_endpoint(&member.url) {
             continue;
         }
         // Skip members that the leader reports as unreachable.
-        let client = match program.answers {
+        let client = match member.answers {
             Some(false) => None,
             Some(true) | None => node_client(common, &member.url, STATUS_TIMEOUT).ok(),
         };
-        let answer = client.map(|it| tokio::spawn(async move { it.running().await }));
-        asked.push((program, answer));
+        let answer = client.map(|it| tokio::spawn(async move { it.status().await }));
+        asked.push((member, answer));
     }
     let mut rows = Vec::new();
-    for (program, answer) in asked {
-        let url = show::text(program.member.url.as_bytes());
+    for (member, answer) in asked {
+        let url = show::text(member.url.as_bytes());
         let answer = match answer {
             Some(answer) => answer.await.ok(),
             None => None,
         };
         // Another node may have taken over the address.
-        let is_member = |it: &Running| {
-            it.status.id == program.member.id && it.status.cluster_id == all.cluster_id
-        };
+        let is_member = |it: &Status| it.id == member.id && it.cluster_id == all.cluster_id;
         rows.push(match answer {
-            Some(Ok(running)) if is_member(&running) => row(common, &url, &Ok(running)),
-            _ => from_afar(common, url, &program),
+            Some(Ok(status)) if is_member(&status) => row(common, &url, &Ok(status)),
+            _ => from_afar(common, url, &member),
         });
     }
     rows
 }
 
 /// The row for a member that is unreachable from here, from the cluster's view of it.
-fn from_afar(common: &Common, url: String, program: &Program) -> Vec<String> {
-    let state = match program.answers {
+fn from_afar(common: &Common, url: String, member: &Member) -> Vec<String> {
+    let state = match member.answers {
         Some(false) => unreachable(common, "silent"),
-        Some(true) => role(program.member.role),
+        Some(true) => role(member.role),
         None => unreachable(common, "unavailable"),
     };
     let mut row = vec!["-".to_owned(); HEAD.len()];
-    row[..3].clone_from_slice(&[url, program.member.id.to_string(), state]);
-    row[10] = version(program);
+    row[..3].clone_from_slice(&[url, member.id.to_string(), state]);
+    row[10] = version(member);
     row
 }
 
-fn row(common: &Common, url: &str, answer: &Result<Running, Error>) -> Vec<String> {
-    let Running { status: it, rules, .. } = match answer {
-        Ok(running) => running,
+fn row(common: &Common, url: &str, answer: &Result<Status, Error>) -> Vec<String> {
+    let it = match answer {
+        Ok(status) => status,
         Err(error) => {
             let state = rejection(error).map(str::to_owned);
             let state = state.unwrap_or_else(|| unreachable(common, "unavailable"));
@@ -184,7 +181,7 @@ fn row(common: &Common, url: &str, answer: &Result<Running, Error>) -> Vec<Strin
         show::size(it.db_size_bytes),
         show::size(it.log_size_bytes),
         show::text(it.version.as_bytes()),
-        rules.to_string(),
+        it.rules.to_string(),
         alarms,
     ]
 }

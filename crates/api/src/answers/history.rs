@@ -116,11 +116,11 @@ pub enum Reason {
 
 /// One page of the revisions that changed a range of keys.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = RevisionPage, example = json!({
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "revision": 12, "more": false, "next_before": null, "oldest_revision": 3,
     "items": [{"revision": 9, "at": "2026-12-23T20:14:09.123Z", "puts": 1, "deletes": 0, "key": "color", "reason": "request", "by": "deploy"}]
 })))]
-pub struct RevisionList {
+pub struct RevisionPage {
     /// The revision at which the history was read.
     pub revision: u64,
     /// The revisions, newest first; with `after`, oldest first.
@@ -135,22 +135,6 @@ pub struct RevisionList {
     /// or that time is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_since: Option<String>,
-}
-
-/// One page of the revisions that changed a range of keys.
-// The Rust client exposes this type, so only `RevisionList` can gain fields.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct RevisionPage {
-    /// The revision at which the history was read.
-    pub revision: u64,
-    /// The revisions, newest first; with `after`, oldest first.
-    pub items: Vec<PastRevision>,
-    /// Whether there are more pages.
-    pub more: bool,
-    /// The value of `before` for the next page.
-    pub next_before: Option<u64>,
-    /// The history has all changes after this revision, and none before.
-    pub oldest_revision: u64,
 }
 
 /// A summary of one revision's changes to a key range.

@@ -28,7 +28,7 @@ pub use cluster::{
 };
 pub use history::{
     ChangeKind, DiffPage, Difference, HistoryKept, Past, PastChange, PastRevision, Reason,
-    RevisionList, RevisionPage,
+    RevisionPage,
 };
 pub use keys::{Deleted, Envelope, Erased, Group, ListLine, Page, Touched, Written};
 pub use leases::{AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive};

@@ -13,7 +13,7 @@ use crate::{
 };
 use api::encoding::encode_key;
 use api::moment::{self, format_time};
-use client::{Change, ChangeKind, DatedHistory, Entry, PastRevision, Reason, RevisionPage};
+use client::{Change, PastRevision, Reason, RevisionPage};
 use keyrange::KeyRange;
 
 /// The most bytes of values that one command lists. `--before` continues.
@@ -105,29 +105,27 @@ impl<T> Newest<T> {
     }
 }
 
-/// One change of the key.
-struct Version {
-    change: Change,
-    time_ms: u64,
-    by: Option<String>,
-}
-
-impl Newest<Version> {
+impl Newest<Change> {
     fn add(&mut self, change: ArchivedChange) {
         let ArchivedChange { revision, time_ms, reason, by, key, before, after } = change;
         let prev_revision = before.as_ref().map(|it| it.entry.mod_revision);
-        let listed = self.rows.back().map(|(last, _)| last.change.revision);
+        let listed = self.rows.back().map(|(last, _)| last.revision);
         // The replaced value may be older than the archive. Only its author is unknown then.
         if let Some(ArchivedVersion { entry, time_ms }) = before.filter(|_| prev_revision > listed)
         {
-            let change = version(key.clone(), entry.mod_revision, Some(entry));
-            let bytes = change.value.len();
-            self.push(Version { change, time_ms, by: None }, bytes);
+            self.push_change(Change::new(key.clone(), entry.mod_revision, Some(entry)), time_ms);
         }
-        let change =
-            Change { prev_revision, reason, ..version(key, revision, after.map(|it| it.entry)) };
+        let mut change = Change::new(key, revision, after.map(|it| it.entry));
+        change.prev_revision = prev_revision;
+        change.reason = reason;
+        change.by = by;
+        self.push_change(change, time_ms);
+    }
+
+    fn push_change(&mut self, mut change: Change, time_ms: u64) {
+        change.at = format_time(time_ms);
         let bytes = change.value.len();
-        self.push(Version { change, time_ms, by }, bytes);
+        self.push(change, bytes);
     }
 
     /// Returns the value of `--before` that continues the list.
@@ -136,38 +134,14 @@ impl Newest<Version> {
         period: &ArchivedPeriod,
         output: Output,
     ) -> Result<Option<u64>, Failure> {
-        let mut past = DatedHistory::default();
-        past.history.revision = period.to;
-        past.history.oldest_revision = period.from;
-        past.history.next_before = self.next_before(|it| it.change.revision);
+        let mut past = client::History::default();
+        past.revision = period.to;
+        past.oldest_revision = period.from;
+        past.next_before = self.next_before(|it| it.revision);
         past.complete_since = Some(moment::utc(period.from_ms));
-        for Version { change, time_ms, by } in self.into_newest_first() {
-            past.history.changes.push(change);
-            past.times.push(format_time(time_ms));
-            past.by.push(by);
-        }
+        past.changes = self.into_newest_first().collect();
         print_versions(&past, output)?;
-        Ok(past.history.next_before)
-    }
-}
-
-/// The change that left the key as `entry`.
-fn version(key: Bytes, revision: u64, entry: Option<Entry>) -> Change {
-    let kind = if entry.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
-    let (version, create_revision) =
-        entry.as_ref().map(|it| (it.version, it.create_revision)).unzip();
-    let (value, content_type) = entry.map(|it| (it.value, it.content_type)).unwrap_or_default();
-    Change {
-        kind,
-        revision,
-        key,
-        value,
-        content_type,
-        version,
-        create_revision,
-        prev: None,
-        prev_revision: None,
-        reason: Reason::Request,
+        Ok(past.next_before)
     }
 }
 
@@ -236,8 +210,9 @@ impl Newest<Summary> {
             more: next_before.is_some(),
             next_before,
             oldest_revision: period.from,
+            complete_since: Some(moment::utc(period.from_ms)),
         };
-        print_revisions(&page, Some(&moment::utc(period.from_ms)), output)?;
+        print_revisions(&page, output)?;
         Ok(next_before)
     }
 }

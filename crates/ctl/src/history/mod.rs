@@ -11,7 +11,7 @@ use super::archives::FromArchive;
 use super::past::{When, only, parse_at};
 use super::prefix::KeyOrPrefix;
 use super::{ArchiveReader, Common, Failure, Output, advice, show};
-use client::{ChangeKind, Client, DatedHistory, PastRevision, Reason, RevisionPage};
+use client::{ChangeKind, Client, PastRevision, Reason, RevisionPage};
 
 /// The number of changes without `--limit`.
 const LIMIT: u64 = 100;
@@ -65,19 +65,19 @@ impl History {
         let limit = self.limit.unwrap_or(LIMIT);
         let mut older_value = None;
         let (next_before, oldest, since) = if self.target.is_prefix {
-            let (page, since) = revisions(&client, key, limit, before).await?;
-            print_revisions(&page, since.as_deref(), common.output)?;
-            (page.next_before, page.oldest_revision, since)
+            let page = revisions(&client, key, limit, before).await?;
+            print_revisions(&page, common.output)?;
+            (page.next_before, page.oldest_revision, page.complete_since)
         } else {
             let mut request = client.history(key).limit(limit);
             if let Some(before) = before {
                 request = request.before(before);
             }
-            let past = request.dated().await.map_err(Failure::of_read)?;
+            let past = request.await.map_err(Failure::of_read)?;
             print_versions(&past, common.output)?;
-            let replacing = past.history.changes.last().filter(|it| it.prev_revision.is_some());
+            let replacing = past.changes.last().filter(|it| it.prev_revision.is_some());
             older_value = replacing.map(|change| change.revision - 1);
-            (past.history.next_before, past.history.oldest_revision, past.complete_since)
+            (past.next_before, past.oldest_revision, past.complete_since)
         };
         let end = (oldest > 0).then(|| describe_start(oldest, since, older_value));
         print_end(next_before, end, common.output);
@@ -85,29 +85,29 @@ impl History {
     }
 }
 
-/// Up to `limit` revisions that changed keys with a prefix, and since when the history is complete.
+/// Up to `limit` revisions that changed keys with a prefix.
 async fn revisions(
     client: &Client,
     prefix: &[u8],
     limit: u64,
     before: Option<u64>,
-) -> Result<(RevisionPage, Option<String>), Failure> {
+) -> Result<RevisionPage, Failure> {
     let read = async |before: Option<u64>, limit: u64| {
         let mut request = client.revisions(prefix).limit(limit);
         if let Some(before) = before {
             request = request.before(before);
         }
-        request.dated().await.map_err(Failure::of_read)
+        request.await.map_err(Failure::of_read)
     };
     let mut all = read(before, limit).await?;
-    while all.page.next_before.is_some() && (all.page.items.len() as u64) < limit {
-        let mut next = read(all.page.next_before, limit - all.page.items.len() as u64).await?;
-        all.page.items.append(&mut next.page.items);
-        all.page.next_before = next.page.next_before;
-        all.page.oldest_revision = next.page.oldest_revision;
+    while all.next_before.is_some() && (all.items.len() as u64) < limit {
+        let mut next = read(all.next_before, limit - all.items.len() as u64).await?;
+        all.items.append(&mut next.items);
+        all.next_before = next.next_before;
+        all.oldest_revision = next.oldest_revision;
         all.complete_since = next.complete_since;
     }
-    Ok((all.page, all.complete_since))
+    Ok(all)
 }
 
 /// Says where the history begins, and how to read what came before. `older_value` is the last
@@ -144,29 +144,25 @@ pub(super) fn author(by: Option<&str>, reason: Option<Reason>) -> String {
     }
 }
 
-fn print_versions(past: &DatedHistory, output: Output) -> Result<(), Failure> {
+fn print_versions(past: &client::History, output: Output) -> Result<(), Failure> {
     if output == Output::Json {
         return show::json(past);
     }
-    let row = |(nth, change): (usize, &client::Change)| {
+    let row = |change: &client::Change| {
         vec![
             change.revision.to_string(),
             if change.kind == ChangeKind::Put { "put" } else { "delete" }.to_owned(),
             show::maybe(change.version),
             show::short(&change.value),
-            show::maybe(past.times[nth].as_ref()),
-            author(past.by[nth].as_deref(), Some(change.reason)),
+            show::maybe(change.at.as_ref()),
+            author(change.by.as_deref(), Some(change.reason)),
         ]
     };
-    let rows: Vec<_> = past.history.changes.iter().enumerate().map(row).collect();
+    let rows: Vec<_> = past.changes.iter().map(row).collect();
     show::table(&["REVISION", "CHANGE", "VERSION", "VALUE", "TIME", "BY"], &rows)
 }
 
-fn print_revisions(
-    page: &RevisionPage,
-    complete_since: Option<&str>,
-    output: Output,
-) -> Result<(), Failure> {
+fn print_revisions(page: &RevisionPage, output: Output) -> Result<(), Failure> {
     if output == Output::Json {
         let mut object = json!({
             "revision": page.revision, "oldest_revision": page.oldest_revision, "changes": page.items,
@@ -174,8 +170,8 @@ fn print_revisions(
         if let Some(before) = page.next_before {
             object["next_before"] = before.into();
         }
-        if let Some(since) = complete_since {
-            object["complete_since"] = since.into();
+        if let Some(since) = &page.complete_since {
+            object["complete_since"] = since.as_str().into();
         }
         return show::json(&object);
     }

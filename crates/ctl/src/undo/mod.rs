@@ -105,7 +105,7 @@ impl Undo {
             }
             let Some(why) = change.conflict.or_else(|| self.conflict(&change.to, &now, listed))
             else {
-                to_restore.push(Difference { from: change.from, to: now.entry });
+                to_restore.push(Difference::new(change.from, now.entry));
                 continue;
             };
             skipped.push((change.key, why));
@@ -132,7 +132,7 @@ impl Undo {
     /// Joins each key's differences, which are in the order of their revisions. Sorts by key.
     fn combine(&self, differences: Vec<Difference>, listed: &Revisions) -> Vec<NetChange> {
         let mut changes = BTreeMap::<Bytes, NetChange>::new();
-        for Difference { from, to } in differences {
+        for Difference { from, to, .. } in differences {
             let key =
                 from.as_ref().or(to.as_ref()).expect("the key exists on one side").key.clone();
             if let Some(change) = changes.get_mut(&key) {
@@ -230,7 +230,7 @@ impl Undo {
         }
         show::aside(&format!("read the archive {period}"));
         let found = by_range.into_values().flat_map(|it| it.finish(same_content_and_lifetime));
-        Ok(found.map(|found| found.difference).collect())
+        Ok(found.collect())
     }
 }
 

@@ -15,7 +15,7 @@ use super::write::write_options;
 use crate::declared::{Declared, routes};
 use crate::routes::keys::KeyInPath;
 use crate::routes::write::WriteHeaders;
-use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionList};
+use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
 use api::encoding::{encode, encode_key, id_text};
 use api::moment::format_time;
 use credentials::auth::{Permission, Verb};
@@ -200,7 +200,7 @@ parameters! {
     get, path = "/v1/history", operation_id = "listRevisions", tag = "keys",
     params(RevisionsParameters, HistoryParameters, Reading),
     responses(
-        (status = 200, body = RevisionList, description = "a page; empty if the history has no such revision"),
+        (status = 200, body = RevisionPage, description = "a page; empty if the history has no such revision"),
         (status = 410, description = "`compacted`: `after` is older than `oldest_revision`"),
         (status = 422, description = "`unprocessable`"),
     ),
@@ -226,7 +226,7 @@ pub(crate) async fn revisions(
         let next_before =
             items.last().filter(|_| more && after.is_none()).map(|last| last.revision);
         let start = HistoryStart::of(view)?;
-        Ok(RevisionList {
+        Ok(RevisionPage {
             revision: view.revision(),
             items,
             more,
