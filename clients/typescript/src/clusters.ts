@@ -1,5 +1,5 @@
 // Tells clusters apart. A revision, lease or fence is valid only in its origin, the cluster that issued it, and in
-// the clusters that were restored from that one. Servers before 0.5.0 do not name their cluster.
+// the clusters that were restored from that one.
 
 import type { Log } from "./log.js";
 import { clusterIds, type ResponseHeaders } from "./protocol.js";

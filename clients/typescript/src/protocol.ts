@@ -160,12 +160,6 @@ const BY_CODE: Record<string, typeof MmapdError> = {
   forbidden: errors.ForbiddenError,
 };
 
-/** Servers before 0.5.0 give the reason only in words. */
-function reasonInWords(code: string, detail: string): string | undefined {
-  if (code === "precondition-failed") return detail.includes("the lock") ? "fence" : "condition";
-  return detail.startsWith("there is no route ") ? "route" : undefined;
-}
-
 /** A proxy would reject these requests again, for their size. */
 const TOO_LARGE = [413, 414, 431];
 
@@ -175,7 +169,7 @@ export function responseError(url: string, response: HttpResponse, body: string,
   let error: MmapdError;
   if (response.headers.get("content-type")?.startsWith("application/problem+json") && body.includes("urn:mmapd:")) {
     const { code, detail, outcome, retryable, request_id, ...problem }: Schema["Problem"] = JSON.parse(body);
-    const reason = problem.reason ?? reasonInWords(code, detail);
+    const reason = problem.reason ?? undefined;
     // An unknown route must not pass for a missing key.
     if (reason === "route") return new ConfigError(`${url}: ${detail}; correct the endpoint's path`);
     const Rejection = reason === "bound" ? errors.BoundFailedError : (BY_CODE[code] ?? MmapdError);

@@ -190,7 +190,7 @@ impl Client {
         self.json(call.json(binding)).await
     }
 
-    /// Checks changes to roles, issuers and bindings without making them. Needs mmapd 0.6.0.
+    /// Checks changes to roles, issuers and bindings without making them.
     pub async fn check_access(&self, plan: &AccessPlan) -> Result<AccessPreview, Error> {
         self.json(Call::of_node(Method::POST, "/v1/auth/check", Kind::Read).json(plan)).await
     }

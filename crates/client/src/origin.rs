@@ -2,7 +2,7 @@
 //!
 //! Another cluster at the same address issues the same numbers with other meanings. A request with such
 //! a number therefore names its origin, and an unrelated cluster rejects it. Other requests name none,
-//! so the client keeps working with a reinstalled cluster. Servers before 0.5.0 check nothing.
+//! so the client keeps working with a reinstalled cluster.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;

@@ -205,13 +205,6 @@ async fn enroll(
     let may_be_unreachable = args.setup.no_start && !args.require_reachable;
     match checked {
         Ok(()) => {}
-        // Version 0.3.0 lacks the route, and asks for credentials before it says so.
-        Err(error) if error.is("unauthenticated") || error.is("no-route") => {
-            print_warnings(&[format!(
-                "the cluster's version cannot check that its members reach {}",
-                request.url
-            )]);
-        }
         Err(error) => match unreachable_reason(&error) {
             Some(why) if may_be_unreachable => {
                 print_warnings(&[format!("{why} before you start the node")])

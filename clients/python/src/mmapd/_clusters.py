@@ -13,7 +13,7 @@ _MAX_SUPERSEDED = 16
 
 
 def cluster_of(headers: Mapping[str, str]) -> str | None:
-    """None for a proxy's response, and for servers before 0.5.0."""
+    """None for a proxy's response."""
     cluster = headers.get("mmapd-cluster", "")
     return cluster if _ID.fullmatch(cluster) else None
 

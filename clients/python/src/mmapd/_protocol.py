@@ -129,17 +129,6 @@ def transport_error(url: str, cause: httpx.RequestError) -> Error:
     return error
 
 
-def _reason(problem: _schema.Problem) -> str | None:
-    if reason := problem.get("reason"):
-        return reason
-    # Servers before 0.5.0 tell these errors apart only in words.
-    if problem["detail"].startswith("there is no route "):
-        return "route"
-    if problem["code"] == "precondition-failed":
-        return "fence" if "the lock" in problem["detail"] else "condition"
-    return None
-
-
 def _node_error(problem: _schema.Problem, reason: str | None) -> Error:
     message = f"{problem['code']}: {problem['detail']}"
     if reason != "bound":
@@ -166,7 +155,7 @@ def response_error(url: str, response: httpx.Response, *, has_worked: bool) -> E
         error.may_have_applied = is_transient or response.is_success
     else:
         # An unknown route must not pass for a missing key.
-        if (reason := _reason(problem)) == "route":
+        if (reason := problem.get("reason")) == "route":
             return ConfigError(f"{url}: {detail}; correct the endpoint's path")
         is_transient = problem["retryable"] or is_unknown or code == SUPERSEDED_CLUSTER
         error = Unavailable(f"{code}: {detail}") if is_transient else _node_error(problem, reason)

@@ -243,7 +243,7 @@ impl Apply {
         Ok(())
     }
 
-    /// `None` if the server is older than 0.6.0, or a dry run has no access to it.
+    /// `None` if a dry run has no access to the server.
     async fn check(
         &self,
         client: &Client,
@@ -255,14 +255,10 @@ impl Apply {
         };
         let has_no_access =
             error.is_retryable() || error.is("unauthenticated") || error.is("forbidden");
-        let why = if error.is("no-route") {
-            "the server is older than 0.6.0".into()
-        } else if self.dry_run && has_no_access {
-            error.to_string()
-        } else {
+        if !(self.dry_run && has_no_access) {
             return Err(Failure::of_read(error));
-        };
-        show::aside(&format!("warning: only the file's syntax was checked: {why}"));
+        }
+        show::aside(&format!("warning: only the file's syntax was checked: {error}"));
         Ok(None)
     }
 
