@@ -127,7 +127,7 @@ impl Setting {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options<'a> {
     /// Return settings from which [`api::document::assemble`] rebuilds the file's data. Otherwise
-    /// they are the same as in version 0.5.0.
+    /// values keep their spelling, and lose their types.
     pub typed: bool,
     /// The documents to merge, counted from 1. A file with several documents requires this.
     pub documents: &'a [usize],
@@ -211,7 +211,7 @@ pub fn read(format: Format, bytes: &[u8], options: Options<'_>) -> Result<Parsed
         Format::Yaml => yaml::read(&text, options.typed),
         Format::Toml => toml::read(&text, options.typed, &mut warnings).map(single),
         Format::Env => env::read(&text, options.typed, &mut warnings).map(single),
-        Format::Properties => properties::read(&text, options, &mut warnings),
+        Format::Properties => properties::read(&text),
         Format::Csv => csv::read(&text).map(single),
     }
     .map_err(|why| why.with_paste_hint(&text))?;

@@ -1,30 +1,14 @@
 //! Java properties, by the rules of `java.util.Properties.load`. Dots stay in the keys.
 
+use crate::Invalid;
 use crate::tree::{Member, Node};
-use crate::warnings::{Warning, Warnings};
-use crate::{Invalid, Options};
 
 const BLANK: [char; 3] = [' ', '\t', '\x0c'];
 const SEPARATORS: [char; 2] = ['=', ':'];
 
 /// Returns the first line and the content of each document.
-pub(crate) fn read(
-    text: &str,
-    options: Options<'_>,
-    warnings: &mut Warnings,
-) -> Result<Vec<(usize, Node)>, Invalid> {
-    let documents = documents(text)?;
-    // Version 0.5.0 ignored the separators.
-    if !options.typed
-        && options.documents.is_empty()
-        && let Ok(joined) = Node::map(documents.concat())
-    {
-        for member in documents.iter().skip(1).flatten() {
-            warnings.add(Warning::LaterDocument, &member.name);
-        }
-        return Ok(vec![(1, joined)]);
-    }
-    documents.into_iter().map(|members| Ok((members[0].line, Node::map(members)?))).collect()
+pub(crate) fn read(text: &str) -> Result<Vec<(usize, Node)>, Invalid> {
+    documents(text)?.into_iter().map(|members| Ok((members[0].line, Node::map(members)?))).collect()
 }
 
 /// The non-empty documents. Spring separates them with `#---` or `!---`, except within a comment.

@@ -14,7 +14,6 @@ pub(crate) enum Warning {
     TopLevelSlash,
     EmptyTable,
     Reference,
-    LaterDocument,
     Latin1,
 }
 
@@ -37,9 +36,6 @@ impl Warning {
             Self::Reference => {
                 "a variable is not expanded; `mmapctl import` expands only ${NAME} of an earlier \
                  line, and single quotes keep a literal $"
-            }
-            Self::LaterDocument => {
-                "the documents after #--- are stored too; select documents with --document"
             }
             Self::Latin1 => "the file is not UTF-8, so it is read as ISO 8859-1, as Java does",
         }

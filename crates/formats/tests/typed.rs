@@ -128,8 +128,7 @@ fn documents_are_selected_and_merged() {
     assert_eq!(imported(Properties, properties, select(&[1, 2])).0, r#"{"a":"3","b":"2"}"#);
     rejects(Properties, properties, Options::default(), "--document");
     rejects(Properties, "a=1\n!---\nb=2", TYPED, "--document");
-    let (document, warnings) = imported(Properties, "a=1\n#---\nb=2", Options::default());
-    assert!(document == r#"{"a":"1","b":"2"}"# && warnings.starts_with("\"b\": "), "{warnings}");
+    rejects(Properties, "a=1\n#---\nb=2", Options::default(), "--document");
 }
 
 #[test]
@@ -139,7 +138,7 @@ fn ordinary_files_are_read_with_and_without_types() {
             (Json, "// x\n{\"a\": /* y\n*/ [\"//\", ], // z\n}", r#"{"a":["//"]}"#),
             (Yaml, "a:\n  b: [\n    \"x\"\n  ]\n", r#"{"a":{"b":["x"]}}"#),
             (Yaml, "a: \"x\ny\"\n", r#"{"a":"x y"}"#),
-            (Yaml, "a: [>=1.0]\n", r#"{"a":[">=1.0"]}"#),
+            (Yaml, "a: ['>=1.0']\n", r#"{"a":[">=1.0"]}"#),
         ] {
             assert_eq!(imported(format, text, options).0, expected);
             for order in [|unit| unit, u16::swap_bytes] {
@@ -148,6 +147,8 @@ fn ordinary_files_are_read_with_and_without_types() {
                 assert_eq!(imported(format, utf16, options).0, expected);
             }
         }
+        rejects(Yaml, "a: [>=1.0]\n", options, "line 1");
+        assert_eq!(imported(Yaml, "a: |\n  x", options).0, r#"{"a":"x"}"#);
         let (document, warnings) = imported(Properties, b"a=caf\xe9", options);
         assert!(document == "{\"a\":\"caf\u{e9}\"}" && warnings.contains("8859-1"), "{warnings}");
     }

@@ -1,8 +1,6 @@
-//! The events of two YAML parsers, in one form.
-//!
-//! `granit-parser` accepts the indentation that libyaml does. `yaml-rust2` is the parser of version
-//! 0.5.0, whose files must keep their keys. It differs in rare cases, such as `[>=1.0]`, control
-//! characters, and a block scalar at the end of a file.
+//! The YAML parser's events, reduced to those that make up nodes.
+
+use granit_parser::{Event as Raw, Parser, ScalarStyle};
 
 use crate::Invalid;
 
@@ -35,9 +33,7 @@ fn syntax_error(line: usize, why: &str) -> Invalid {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are not nodes")]
-pub(super) fn current(text: &str) -> Events<'_> {
-    use granit_parser::{Event as Raw, Parser, ScalarStyle};
-
+pub(super) fn parse(text: &str) -> Events<'_> {
     let as_libyaml = granit_parser::options! { block_scalar_eof_without_line_feed: true };
     Box::new(Parser::new_from_str_with_options(text, as_libyaml).filter_map(|parsed| {
         let (raw, span) = match parsed {
@@ -59,33 +55,5 @@ pub(super) fn current(text: &str) -> Events<'_> {
             _ => return None,
         };
         Some(Ok(Event { kind, anchor, tag, line: span.start.line() }))
-    }))
-}
-
-pub(super) fn legacy(text: &str) -> Events<'_> {
-    use yaml_rust2::parser::{Event as Raw, Parser};
-    use yaml_rust2::scanner::TScalarStyle;
-
-    let mut parser = Parser::new_from_str(text);
-    Box::new(std::iter::from_fn(move || {
-        loop {
-            let (raw, mark) = match parser.next_token() {
-                Ok(parsed) => parsed,
-                Err(error) => return Some(Err(syntax_error(error.marker().line(), error.info()))),
-            };
-            let (kind, anchor, tag) = match raw {
-                Raw::Scalar(text, style, anchor, tag) => {
-                    (Kind::Scalar { text, is_plain: style == TScalarStyle::Plain }, anchor, tag)
-                }
-                Raw::Alias(anchor) => (Kind::Alias(anchor), 0, None),
-                Raw::SequenceStart(anchor, tag) => (Kind::ListStart, anchor, tag),
-                Raw::MappingStart(anchor, tag) => (Kind::MapStart, anchor, tag),
-                Raw::SequenceEnd | Raw::MappingEnd => (Kind::End, 0, None),
-                Raw::StreamEnd => return None,
-                Raw::Nothing | Raw::StreamStart | Raw::DocumentStart | Raw::DocumentEnd => continue,
-            };
-            let tag = tag.map(|tag| tag.handle + &tag.suffix);
-            return Some(Ok(Event { kind, anchor, tag, line: mark.line() }));
-        }
     }))
 }

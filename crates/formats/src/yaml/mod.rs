@@ -16,16 +16,7 @@ const NODE_BYTES: usize = 16;
 
 /// Returns the first line and the content of each non-empty document.
 pub(crate) fn read(text: &str, typed: bool) -> Result<Vec<(usize, Node)>, Invalid> {
-    let current = || documents(events::current(text), typed);
-    let legacy = || documents(events::legacy(text), typed);
-    if typed {
-        current().or_else(|error| legacy().or(Err(error)))
-    } else {
-        legacy().or_else(|_| current())
-    }
-}
-
-fn documents(events: Events<'_>, typed: bool) -> Result<Vec<(usize, Node)>, Invalid> {
+    let events = events::parse(text);
     let mut reader =
         Reader { events, typed, line: 1, anchors: HashMap::new(), size: 0, aliased: 0, deepest: 0 };
     let mut documents = Vec::new();
