@@ -32,6 +32,16 @@ fn utf16(text: &str) -> Vec<u8> {
     format!("{MARK}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
+fn unmarked_utf16(text: &str) -> Vec<u8> {
+    utf16(text).split_off(2)
+}
+
+/// [`forms`], and the one that Windows PowerShell saves.
+fn file_forms(text: &str) -> Vec<Vec<u8>> {
+    let windows = utf16(&text.replace('\n', "\r\n"));
+    forms(text).map(String::into_bytes).into_iter().chain([windows]).collect()
+}
+
 fn windows_1252(text: &str) -> Vec<u8> {
     text.chars().map(|letter| u8::try_from(u32::from(letter)).unwrap()).collect()
 }
@@ -46,7 +56,7 @@ fn settings_are_read_in_all_forms_of_text() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let args = ["--config", "a.toml", "--print-config"];
-    for text in forms(SETTINGS) {
+    for text in file_forms(SETTINGS) {
         fs::write(dir.join("a.toml"), text).unwrap();
         let lines = [
             "id = 7 #",
@@ -62,7 +72,7 @@ fn settings_are_read_in_all_forms_of_text() {
         expect(&output(dir, &args, &[]), 0, &lines, &[]);
     }
     for (bytes, why) in [
-        (utf16(SETTINGS), "a.toml: it is in UTF-16; save it as UTF-8"),
+        (unmarked_utf16(SETTINGS), "a.toml: it is in UTF-16; save it as UTF-8"),
         (windows_1252(SETTINGS), "a.toml: line 1 is not in UTF-8, but perhaps in Windows-1252"),
         (b"[node]\nlisten = \"localhost:3002\"".into(), "write 127.0.0.1:3002 for loopback"),
         (b"[node]\nlisten = 3002".into(), "correct it, as in listen = \"127.0.0.1:3001\""),
@@ -282,7 +292,7 @@ fn imports_are_read_in_all_forms_of_text() {
     let lines = "{\"type\":\"key\",\"key\":\"a\",\"value\":\"Z\u{fc}rich\",\"encoding\":\"utf-8\"}\n\
                  {\"type\":\"key\",\"key\":\"b\",\"value\":\"2\",\"encoding\":\"utf-8\"}\n";
     for (text, args) in [(map, &["import", "in"][..]), (lines, &["import", "in", "--lines"])] {
-        for text in forms(text) {
+        for text in file_forms(text) {
             fs::write(dir.join("in"), text).unwrap();
             expect(&output(dir, args, &[]), 0, &[], &["imported 2 keys"]);
             expect(
@@ -294,7 +304,7 @@ fn imports_are_read_in_all_forms_of_text() {
             fs::remove_dir_all(dir.join("data")).unwrap();
         }
         for (bytes, why) in [
-            (utf16(text), "in: it is in UTF-16; save it as UTF-8; nothing was imported"),
+            (unmarked_utf16(text), "in: it is in UTF-16; save it as UTF-8; nothing was imported"),
             (windows_1252(text), "is not in UTF-8, but perhaps in Windows-1252"),
         ] {
             fs::write(dir.join("in"), bytes).unwrap();
@@ -389,9 +399,9 @@ fn certificates_tokens_and_secrets_are_read_in_all_forms_of_text() {
     let settings: String = texts.iter().map(|(name, _)| format!("{name} = \"{name}\"\n")).collect();
     fs::write(dir.join("a.toml"), settings).unwrap();
     let check = || output(dir, &["--config", "a.toml", "--check-config"], &[]);
-    for form in 0..4 {
+    for form in 0..file_forms("").len() {
         for (name, text) in &texts {
-            fs::write(dir.join(name), &forms(text)[form]).unwrap();
+            fs::write(dir.join(name), &file_forms(text)[form]).unwrap();
         }
         expect(&check(), 0, &["is valid"], &[]);
     }
@@ -401,13 +411,13 @@ fn certificates_tokens_and_secrets_are_read_in_all_forms_of_text() {
         ("tls.cert", der, "is in the binary form DER; convert it"),
         ("tls.key", encrypted.into(), "is encrypted, and passphrases are not supported"),
         ("tls.key", key.replace('\n', " ").into(), "must keep its line breaks"),
-        ("tls.ca", utf16(&authorities), "UTF-16"),
+        ("tls.ca", unmarked_utf16(&authorities), "UTF-16"),
         (
             "auth.tokens",
             windows_1252(&format!("# Z\u{fc}rich\n{tokens}")),
             "line 1 is not in UTF-8",
         ),
-        ("auth.peer_secret", utf16(&"x".repeat(32)), "UTF-16"),
+        ("auth.peer_secret", unmarked_utf16(&"x".repeat(32)), "UTF-16"),
     ] {
         let before = fs::read(dir.join(name)).unwrap();
         fs::write(dir.join(name), bytes).unwrap();
@@ -448,12 +458,12 @@ fn commands_are_read_in_all_forms_and_endpoints_as_people_write_them() {
     let server = Server::start(Config::default());
     let port = server.address.port();
     let commands = "# Z\u{fc}rich\nput a 'gr\u{fc}n'\nget a\n";
-    for text in forms(commands) {
+    for text in file_forms(commands) {
         fs::write(&input, text).unwrap();
         let (code, said) = ctl_with_input(&format!(":{port}"), &["txn"], &input);
         assert!(code == Some(0) && said.contains("get: a gr\u{fc}n"), "{said}");
     }
-    for bytes in [utf16(commands), windows_1252(commands)] {
+    for bytes in [unmarked_utf16(commands), windows_1252(commands)] {
         fs::write(&input, bytes).unwrap();
         let (code, said) = ctl_with_input(&format!("localhost:{port}"), &["txn"], &input);
         assert!(code == Some(2) && said.contains("UTF-8; nothing was done"), "{said}");

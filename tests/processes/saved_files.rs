@@ -45,8 +45,9 @@ pub(crate) fn secret_forms(secret: &str) -> Vec<String> {
     forms
 }
 
+/// Without a byte-order mark, so the encoding would have to be guessed.
 fn utf16(text: &str) -> Vec<u8> {
-    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 fn write(path: impl AsRef<Path>, content: impl AsRef<[u8]>) {

@@ -2,8 +2,8 @@
 //!
 //! All such text goes through this module. It strips byte-order marks, which some editors put at
 //! the start of a file and which end up in the middle of concatenated files. It accepts LF, CRLF
-//! and CR line endings. Any encoding other than UTF-8 is an error that names the encoding, because
-//! guessing could store wrong characters.
+//! and CR line endings. A file may be UTF-8, or UTF-16 with a byte-order mark, as Windows PowerShell
+//! writes it. Any other encoding is an error that names it, because guessing could store wrong characters.
 //!
 //! Stored values are opaque bytes and never pass through this module.
 
@@ -11,16 +11,18 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufRead, Read};
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+
 /// The byte-order mark.
 const MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
 /// How much is read at once.
 const PIECE: usize = 64 << 10;
 
-/// Why the input is not UTF-8 text. The message suggests a fix.
+/// Why the input is not text. The message suggests a fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotText {
-    /// UTF-16, which some Windows programs call "Unicode".
+    /// UTF-16 that is invalid, lacks a byte-order mark, or is not a file.
     Utf16,
     /// A byte on this line is not UTF-8.
     Other {
@@ -43,11 +45,25 @@ impl fmt::Display for NotText {
 
 impl std::error::Error for NotText {}
 
-/// The text in these bytes, without byte-order marks. Each line ends with LF or CRLF.
+/// The text of a file, without byte-order marks. Each line ends with LF or CRLF.
+///
+/// # Errors
+/// The bytes are neither UTF-8, nor UTF-16 with a byte-order mark.
+pub fn read_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    match Encoding::for_bom(bytes) {
+        Some((encoding, _)) if encoding != UTF_8 => {
+            let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
+            Ok(plain(&text.ok_or(NotText::Utf16)?, true).into_owned().into())
+        }
+        Some(_) | None => read_utf8(bytes),
+    }
+}
+
+/// Like [`read_text`], for protocols that prescribe UTF-8.
 ///
 /// # Errors
 /// The bytes are not UTF-8.
-pub fn read_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+pub fn read_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     if is_utf16(bytes) {
         return Err(NotText::Utf16);
     }
@@ -60,8 +76,7 @@ pub fn read_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
 
 /// Whether these bytes begin like text in UTF-16, with or without a byte-order mark. No text in
 /// UTF-8 has a zero byte.
-#[must_use]
-pub fn is_utf16(bytes: &[u8]) -> bool {
+fn is_utf16(bytes: &[u8]) -> bool {
     matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] | [1..=0x7f, 0, ..])
 }
 
@@ -85,17 +100,18 @@ fn plain(text: &str, is_start: bool) -> Cow<'_, str> {
 }
 
 /// A streaming version of [`read_text`].
-#[derive(Debug)]
+#[expect(missing_debug_implementations, reason = "it holds a `Decoder`")]
 pub struct TextReader<R> {
     input: R,
-    /// Undecoded input, which may end within a character or a CRLF.
-    raw: Vec<u8>,
+    decoder: Decoder,
+    /// The last piece ended with a CR, which may be half of a CRLF, and is not in `text` yet.
+    has_pending_cr: bool,
     text: Vec<u8>,
     /// Bytes of `text` already consumed.
     taken: usize,
-    /// The number of line ends before `raw`.
+    /// The number of line ends before the next piece.
     lines: u64,
-    /// Whether `raw` starts at the beginning of a line.
+    /// Whether the next piece starts at the beginning of a line.
     is_start: bool,
     is_first: bool,
     is_over: bool,
@@ -106,7 +122,8 @@ impl<R: Read> TextReader<R> {
     pub fn new(input: R) -> Self {
         Self {
             input,
-            raw: Vec::new(),
+            decoder: UTF_8.new_decoder(),
+            has_pending_cr: false,
             text: Vec::new(),
             taken: 0,
             lines: 0,
@@ -118,32 +135,35 @@ impl<R: Read> TextReader<R> {
 
     /// Reads the next piece into `text`.
     fn advance(&mut self) -> io::Result<()> {
-        let kept = self.raw.len();
-        let read = self.input.by_ref().take(PIECE as u64).read_to_end(&mut self.raw)?;
-        self.is_over = read == 0;
-        if std::mem::take(&mut self.is_first) && is_utf16(&self.raw) {
+        let mut raw = Vec::new();
+        self.is_over = self.input.by_ref().take(PIECE as u64).read_to_end(&mut raw)? == 0;
+        if std::mem::take(&mut self.is_first) && is_utf16(&raw) && Encoding::for_bom(&raw).is_none()
+        {
             return Err(io::Error::other(NotText::Utf16));
         }
-        let whole = match std::str::from_utf8(&self.raw) {
-            Ok(text) => text.len(),
-            Err(error) if error.error_len().is_none() && !self.is_over => error.valid_up_to(),
-            Err(error) => {
-                let before = self.raw.get(..error.valid_up_to()).unwrap_or_default();
-                let line = 1 + self.lines + lines_in(before);
-                return Err(io::Error::other(NotText::Other { line }));
-            }
-        };
-        debug_assert!(kept <= 4, "no more than a character and a line end");
-        let has_half_end =
-            !self.is_over && self.raw.get(..whole).is_some_and(|it| it.ends_with(b"\r"));
-        let rest = self.raw.split_off(whole - usize::from(has_half_end));
-        let done = std::mem::replace(&mut self.raw, rest);
-        self.lines += lines_in(&done);
-        let text = std::str::from_utf8(&done).unwrap_or_default();
-        self.text = plain(text, self.is_start).into_owned().into_bytes();
+        let mut text = String::from(if self.has_pending_cr { "\r" } else { "" });
+        let most = self.decoder.max_utf8_buffer_length_without_replacement(raw.len());
+        text.reserve(most.expect("a piece is small"));
+        let (result, _) =
+            self.decoder.decode_to_string_without_replacement(&raw, &mut text, self.is_over);
+        if result != DecoderResult::InputEmpty {
+            let line = 1 + self.lines + lines_in(text.as_bytes());
+            let is_utf8 = self.decoder.encoding() == UTF_8;
+            return Err(io::Error::other(if is_utf8 {
+                NotText::Other { line }
+            } else {
+                NotText::Utf16
+            }));
+        }
+        self.has_pending_cr = !self.is_over && text.ends_with('\r');
+        if self.has_pending_cr {
+            text.pop();
+        }
+        self.lines += lines_in(text.as_bytes());
+        self.text = plain(&text, self.is_start).into_owned().into_bytes();
         self.taken = 0;
-        if let Some(last) = done.last() {
-            self.is_start = matches!(last, b'\n' | b'\r');
+        if !text.is_empty() {
+            self.is_start = text.ends_with(['\n', '\r']);
         }
         Ok(())
     }
@@ -255,21 +275,23 @@ pub fn password_warning(password: &str) -> Option<&'static str> {
 /// # Errors
 /// A message that names the file's actual format and how to convert it.
 pub fn read_pem(bytes: &[u8]) -> Result<String, &'static str> {
-    if is_utf16(bytes) {
-        return Err("is in UTF-16; save it as UTF-8");
-    }
     // A DER SEQUENCE with a long-form length, or a short one that starts with an INTEGER, as small
     // keys do.
     if matches!(bytes, [0x30, 0x81..=0x83, ..] | [0x30, _, 2, 1, ..]) {
         return Err("is in the binary form DER; convert it to PEM with openssl");
     }
-    let text = String::from_utf8_lossy(bytes);
+    let text = match read_text(bytes) {
+        Ok(text) => text,
+        Err(NotText::Utf16) => return Err("is in UTF-16; save it as UTF-8"),
+        Err(NotText::Other { .. }) => {
+            plain(&String::from_utf8_lossy(bytes), true).into_owned().into()
+        }
+    };
     if text.contains("-----BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(
             "is encrypted, and passphrases are not supported; decrypt it with `openssl pkey`",
         );
     }
-    let text = plain(&text, true);
     Ok(text.lines().flat_map(|line| [line.trim().trim_matches(QUOTES), "\n"]).collect())
 }
 
@@ -302,6 +324,23 @@ mod tests {
         }
     }
 
+    /// With a byte-order mark, in both byte orders.
+    fn utf16(text: &str) -> [Vec<u8>; 2] {
+        let marked = format!("{MARK}{text}");
+        [u16::to_le_bytes, u16::to_be_bytes]
+            .map(|order| marked.encode_utf16().flat_map(order).collect())
+    }
+
+    #[test]
+    fn utf16_is_decoded_across_pieces() {
+        for shift in 0..4 {
+            let text = "x".repeat(PIECE / 2 - shift) + "\u{1f600}\r\nb";
+            for bytes in utf16(&text) {
+                assert!(streamed(&bytes).expect("it is text") == text, "{shift}");
+            }
+        }
+    }
+
     fn streamed(bytes: &[u8]) -> io::Result<String> {
         let mut text = String::new();
         TextReader::new(Slow(bytes, 3)).read_to_string(&mut text)?;
@@ -313,6 +352,12 @@ mod tests {
         for (bytes, want) in FORMS {
             assert_eq!(read_text(bytes).as_deref(), Ok(want));
             assert_eq!(streamed(bytes).expect("it is text"), want);
+            let text = str::from_utf8(bytes).expect("UTF-8").trim_start_matches(MARK);
+            for bytes in utf16(text) {
+                assert_eq!(read_text(&bytes).as_deref(), Ok(want));
+                assert_eq!(streamed(&bytes).expect("it is text"), want);
+                assert_eq!(read_utf8(&bytes), Err(NotText::Utf16));
+            }
         }
         // Characters, marks and line ends across the borders of pieces.
         for shift in 0..4 {
@@ -346,11 +391,11 @@ mod tests {
 
     #[test]
     fn other_encodings_are_named() {
-        let utf16: Vec<u8> = "{\"a\"".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let marked = [&[0xff, 0xfe][..], &utf16].concat();
+        let [marked, _] = utf16("{\"a\"");
         for (bytes, want) in [
-            (&utf16[..], NotText::Utf16),
-            (&marked, NotText::Utf16),
+            (&marked[2..], NotText::Utf16),
+            (&marked[..5], NotText::Utf16),
+            (b"\xff\xfe\x00\xd8a\0", NotText::Utf16),
             (b"a\r\nb\rcaf\xe9\n", NotText::Other { line: 3 }),
             (b"caf\xc3", NotText::Other { line: 1 }),
         ] {
@@ -366,11 +411,12 @@ mod tests {
             read_pem(pem.as_bytes()),
             Ok("-----BEGIN X-----\nAAAA\n-----END X-----\n".into())
         );
+        assert_eq!(read_pem(&utf16(" A \r\n")[0]), Ok("A\n".into()));
         assert!(read_pem(b"Subject: caf\xe9\n").is_ok(), "a comment");
         for (bytes, want) in [
             (&b"\x30\x82\x01\x0a"[..], "DER"),
             (b"\x30\x2e\x02\x01\x00", "DER"),
-            (b"\xff\xfe-\0", "UTF-16"),
+            (b"-\0-\0", "UTF-16"),
             (b"-----BEGIN ENCRYPTED PRIVATE KEY-----", "encrypted"),
         ] {
             assert!(read_pem(bytes).expect_err(want).contains(want));

@@ -162,8 +162,7 @@ fn a_file_that_is_cut_off_is_noticed_at_every_byte() {
 #[test]
 fn other_files_are_named() {
     let bolt = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed], &[0; 4096]].concat();
-    let utf16: Vec<u8> =
-        [0xff, 0xfe].into_iter().chain(ETCDCTL.iter().flat_map(|it| [*it, 0])).collect();
+    let utf16: Vec<u8> = ETCDCTL.iter().flat_map(|it| [*it, 0]).collect();
     for (file, why) in [
         (&b"\x1f\x8b\x08\0"[..], "compressed"),
         (&bolt, "an etcd snapshot"),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::BuildHasher;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use base64::Engine;
@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 
 use super::{Failure, show};
 use api::exported::{Exported, ReadError, Refusal, Shape, Summary, read_exported};
-use api::text::not_text;
+use api::text::{not_text, read_text};
 use formats::{FILE_MAX, Format, Parsed, Setting};
 
 /// The longest key that a node accepts.
@@ -110,7 +110,7 @@ impl<'a> KeyFile<'a> {
         let format = options.args.format;
         // A pipe may never end, so it is not copied if the format has a size limit.
         let limit = if format.is_some() { FILE_MAX as u64 + 1 } else { u64::MAX };
-        let file = open_rewindable(path, limit).and_then(as_utf8).map_err(unreadable)?;
+        let file = open_rewindable(path, limit).map_err(unreadable)?;
         if format.is_some() || (options.typed && options.shape.is_none()) {
             let bytes = start(&file, FILE_MAX).map_err(unreadable)?;
             if let Some(format) =
@@ -138,15 +138,17 @@ impl<'a> KeyFile<'a> {
         {
             return read_settings(format, &bytes, options);
         }
+        // A corrupt export, or one that `start` has cut off, still gets advice.
+        let text = read_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
         match export {
             Ok(summary) => Ok((Content::Export(file), summary)),
-            Err(ReadError::Content(_))
-                if options.typed && !bytes.contains(&0) && !bytes.contains(&b'{') =>
-            {
+            Err(ReadError::Content(_)) if options.typed && !text.contains(['\0', '{']) => {
                 Err("the format is unknown; pass --format yaml, toml, env, properties or csv"
                     .into())
             }
-            Err(error @ ReadError::Content(_)) => Err(describe(&error) + &advice(&bytes)),
+            Err(error @ ReadError::Content(_)) => {
+                Err(describe(&error) + &advice(&text, bytes.len()))
+            }
             Err(error @ (ReadError::Input(_) | ReadError::Failed(()))) => Err(describe(&error)),
         }
     }
@@ -251,19 +253,6 @@ fn warn_about_export(bytes: &[u8], summary: &Summary, repeats: &Repeats, options
     }
 }
 
-/// Replaces a UTF-16 file of up to [`FILE_MAX`] bytes with a temporary copy in UTF-8.
-fn as_utf8(mut file: File) -> io::Result<File> {
-    // The start of a longer file has an odd length, so it is never valid.
-    if api::text::is_utf16(&start(&file, 2)?)
-        && let Some(text) = formats::from_utf16(&start(&file, FILE_MAX)?)
-    {
-        file = tempfile::tempfile()?;
-        file.write_all(text.as_bytes())?;
-        file.rewind()?;
-    }
-    Ok(file)
-}
-
 /// Input that cannot be read twice is copied to a temporary file, up to `limit` bytes.
 fn open_rewindable(path: &Path, limit: u64) -> io::Result<File> {
     let copied = |input: &mut dyn Read| {
@@ -306,11 +295,10 @@ fn exported(setting: Setting) -> Exported {
 }
 
 /// What to do if a file that failed as an export is a configuration file.
-fn advice(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(bytes);
+fn advice(text: &str, file_bytes: usize) -> String {
     match text.trim_start_matches(api::text::is_blank).chars().next() {
         _ if text.contains('\0') => String::new(),
-        Some('{') if bytes.len() > FILE_MAX => {
+        Some('{') if file_bytes > FILE_MAX => {
             format!(". Only exports may exceed {} MiB", FILE_MAX >> 20)
         }
         Some('{') => ". If the file is nested JSON and not an export, pass --format json".into(),

@@ -260,20 +260,6 @@ pub fn write(format: Writable, keys: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Stri
     if text.len() > FILE_MAX { Err(Unwritable::TooLarge) } else { Ok(text) }
 }
 
-/// Decodes valid UTF-16 that begins with a byte-order mark, as Windows PowerShell writes it.
-#[must_use]
-pub fn from_utf16(bytes: &[u8]) -> Option<String> {
-    let ([mark, pairs @ ..], []) = bytes.as_chunks() else { return None };
-    let units = pairs.iter().map(|pair| u16::from_le_bytes(*pair));
-    match mark {
-        [0xff, 0xfe] => char::decode_utf16(units).collect::<Result<_, _>>().ok(),
-        [0xfe, 0xff] => {
-            char::decode_utf16(units.map(u16::swap_bytes)).collect::<Result<_, _>>().ok()
-        }
-        _ => None,
-    }
-}
-
 /// The file's text without byte-order marks, and with LF as its only line ending.
 fn decode(bytes: &[u8]) -> Result<String, Invalid> {
     if bytes.len() > FILE_MAX {
@@ -285,8 +271,6 @@ fn decode(bytes: &[u8]) -> Result<String, Invalid> {
     if bytes.starts_with(b"PK\x03\x04") {
         return Err(Invalid("this is a ZIP archive or a spreadsheet; save it as CSV".into()));
     }
-    let converted = from_utf16(bytes);
-    let bytes = converted.as_ref().map_or(bytes, String::as_bytes);
     let text = read_text(bytes).map_err(|why| Invalid(why.to_string()))?.replace("\r\n", "\n");
     // The YAML parser would take a NUL for the end of the file.
     match text.find('\0') {

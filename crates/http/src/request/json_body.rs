@@ -9,13 +9,13 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use api::requests::ValueEncoding;
-use api::text::read_text;
+use api::text::read_utf8;
 use service::ApiError;
 use state::KEY_MAX;
 
 /// Decodes a body as text, accepting byte-order marks.
 pub fn text(body: &[u8]) -> Result<Cow<'_, str>, ApiError> {
-    read_text(body).map_err(|why| ApiError::BadRequest(format!("the body is invalid: {why}")))
+    read_utf8(body).map_err(|why| ApiError::BadRequest(format!("the body is invalid: {why}")))
 }
 
 /// Parses a JSON object.

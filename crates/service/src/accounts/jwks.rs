@@ -14,7 +14,7 @@ use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 
 use crate::auth::quoted;
-use api::text::{read_pem, read_text};
+use api::text::{read_pem, read_utf8};
 use credentials::auth::KeySource;
 use credentials::auth::jwt::{PublicKey, has_only_unsupported_keys, parse_keys};
 use replica::tasks;
@@ -156,7 +156,7 @@ async fn get(url: &Url, access: Access) -> Result<String, String> {
             return Err("the response is larger than 256 KiB".into());
         }
     }
-    read_text(&body).map(Into::into).map_err(|why| why.to_string())
+    read_utf8(&body).map(Into::into).map_err(|why| why.to_string())
 }
 
 /// Blocks while it reads files, including the system's CA certificates.

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use crate::routes::write::lifetime;
 use api::answers::{BatchAnswer, BatchRefused};
 use api::requests::{BatchLine, GivenTags};
-use api::text::{NotText, read_text};
+use api::text::{NotText, read_utf8};
 use mmapd_http::request::problem::ToProblem;
 use mmapd_http::request::{extract, json_body};
 use service::ApiError;
@@ -54,7 +54,7 @@ fn not_a_line(error: &serde_json::Error) -> ApiError {
 pub(crate) fn read(line: &[u8], value_max: u64) -> Result<Write, ApiError> {
     let malformed = |error: &dyn Display| ApiError::BadRequest(format!("not a write: {error}"));
     // A file that was joined from others can have a byte-order mark on any line.
-    let text = read_text(line).map_err(|why| {
+    let text = read_utf8(line).map_err(|why| {
         malformed(match why {
             NotText::Utf16 => &"it is in UTF-16; send UTF-8",
             NotText::Other { .. } => &"it is not in UTF-8, but perhaps in Windows-1252; send UTF-8",
