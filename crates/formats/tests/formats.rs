@@ -81,6 +81,13 @@ fn a_list_is_one_json_value() {
 }
 
 #[test]
+fn numbers_that_json_lacks_are_named() {
+    for number in ["NaN", "Infinity", "-Infinity"] {
+        rejects(Json, format!("{{\n\"a\": [1, {number}]}}"), "line 2: JSON has no NaN or Infinity");
+    }
+}
+
+#[test]
 fn yaml_has_merges_and_blocks_but_one_document_and_no_custom_tags() {
     let text = "---\nx: &x {a: 1, b: 2}\ny:\n  <<: [*x, {a: 3, c: 4}]\n  b: |\n    5\n  d:\n---\n";
     let x = [("x/a", "1"), ("x/b", "2")];

@@ -479,18 +479,24 @@ impl Layers {
             let word = start.filter(|_| is_harmless).and_then(|start| bare_word(&text, start));
             let unknown = error.message().strip_prefix("unknown field `");
             let unknown = unknown.and_then(|it| it.split('`').next());
-            let remedy =
-                if let Some("port" | "host" | "bind" | "address" | "listen" | "server") = unknown {
-                    "set node.listen instead, as in `listen = \"127.0.0.1:3001\"` below `[node]`"
-                        .to_owned()
-                } else if unknown.is_some() {
-                    "remove the key or correct its spelling".to_owned()
-                } else if let Some(word) = word {
-                    format!("a string needs quotes: write {word:?}")
-                } else {
-                    let example = at.as_deref().and_then(|key| self.example(key));
-                    format!("correct it{}", example.unwrap_or_default())
-                };
+            let line = start.and_then(|start| {
+                let begin = text.get(..start)?.rfind('\n').map_or(0, |end| end + 1);
+                text[begin..].lines().next()
+            });
+            let remedy = if line.is_some_and(|line| line.contains('\u{a0}')) {
+                "the line has a no-break space, as web pages do; replace it with a space".to_owned()
+            } else if let Some("port" | "host" | "bind" | "address" | "listen" | "server") = unknown
+            {
+                "set node.listen instead, as in `listen = \"127.0.0.1:3001\"` below `[node]`"
+                    .to_owned()
+            } else if unknown.is_some() {
+                "remove the key or correct its spelling".to_owned()
+            } else if let Some(word) = word {
+                format!("a string needs quotes: write {word:?}")
+            } else {
+                let example = at.as_deref().and_then(|key| self.example(key));
+                format!("correct it{}", example.unwrap_or_default())
+            };
             let why = if is_harmless { error.to_string() } else { without_quotes(&text, &error) };
             let key = at.filter(|key| !is_secret(key));
             let key = key.map(|key| format!("{key}: ")).unwrap_or_default();

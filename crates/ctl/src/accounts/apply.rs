@@ -265,6 +265,9 @@ impl Apply {
     async fn plan(&self, client: &Client) -> Result<AccessPlan, Failure> {
         let invalid = |why: String| Failure::usage(format!("{}: {why}", self.file.display()));
         let text = read_file(&self.file, FILE_MAX).map_err(invalid)?;
+        if ["//", "/*", "#"].iter().any(|mark| text.trim_start().starts_with(mark)) {
+            return Err(invalid("it begins with a comment, which JSON lacks; remove it".into()));
+        }
         // Serde would accept `[]` as an empty document, which prunes everything.
         if !text.trim_start().starts_with('{') {
             return Err(invalid("expected a JSON object with issuers, roles and bindings".into()));
