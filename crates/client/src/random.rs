@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-/// 64 random bits, from the standard library's seeds for hash maps.
-fn random() -> u64 {
-    use std::hash::BuildHasher;
-    std::hash::RandomState::new().hash_one(0)
+fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the system has random numbers");
+    bytes
 }
 
 #[expect(clippy::disallowed_methods, reason = "a client has no node clock")]
@@ -16,12 +16,12 @@ fn unix_seconds() -> u64 {
 /// A unique idempotency key: the time in seconds, then 96 random bits. Keys that begin with the time
 /// are adjacent in the server's B-tree, so it writes fewer pages.
 pub(super) fn idempotency_key() -> String {
-    format!("{:08x}{:08x}{:016x}", unix_seconds(), random() >> 32, random())
+    format!("{:08x}{}", unix_seconds(), hex::encode(random::<12>()))
 }
 
 /// Scales a pause by a random factor between 0.5 and 1.
 pub(super) fn jittered(pause: Duration) -> Duration {
-    let parts = u32::try_from(512 + random() % 513).unwrap_or(1024);
+    let parts = 512 + u32::from_le_bytes(random()) % 513;
     pause.saturating_mul(parts) / 1024
 }
 

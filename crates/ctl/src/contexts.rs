@@ -305,10 +305,7 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_pin(text: &str) -> Result<[u8; 32], &'static str> {
-    let text = text.trim();
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    bytes.and_then(|it| it.try_into().ok()).ok_or("expected 64 hexadecimal digits")
+    hex::FromHex::from_hex(text.trim()).map_err(|_| "expected 64 hexadecimal digits")
 }
 
 impl Login {

@@ -111,14 +111,7 @@ fn without_user(url: &str) -> String {
 }
 
 fn manifest(files: &[(String, String)], now: i64) -> String {
-    let each = |(name, text): &(String, String)| {
-        let digest = Sha256::digest(text.as_bytes());
-        let hex = digest.iter().fold(String::new(), |mut hex, byte| {
-            write!(hex, "{byte:02x}").expect("a string grows");
-            hex
-        });
-        json!({"name": name, "bytes": text.len(), "sha256": hex})
-    };
+    let each = |(name, text): &(String, String)| json!({"name": name, "bytes": text.len(), "sha256": hex::encode(Sha256::digest(text))});
     let files: Vec<Value> = files.iter().map(each).collect();
     let all = json!({
         "unix_seconds": now, "mmapctl": VERSION, "commit": COMMIT, "files": files,

@@ -1,12 +1,12 @@
 //! Output: tables for people, JSON for scripts.
 
-use std::fmt::Write as _;
 use std::io::{self, ErrorKind, IsTerminal, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr as _;
 
 pub use super::notice::{aside, text};
 use super::{Failure, Output};
@@ -195,7 +195,7 @@ impl Table {
     fn lines(&mut self, rows: &[Vec<String>], colour: bool) -> String {
         for row in rows {
             for (width, cell) in self.widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.chars().count());
+                *width = (*width).max(cell.width());
             }
         }
         let mut all = String::new();
@@ -215,7 +215,8 @@ impl Table {
     fn line(&self, cells: &[String]) -> String {
         let mut line = String::new();
         for (cell, width) in cells.iter().zip(&self.widths) {
-            let _ = write!(line, "{cell:width$}  ");
+            line.push_str(cell);
+            line.push_str(&" ".repeat(width.saturating_sub(cell.width()) + 2));
         }
         line.truncate(line.trim_end().len());
         line
@@ -243,6 +244,13 @@ mod tests {
         let lines = |colour| Table::new(&["KEY", "N"]).lines(&rows, colour);
         assert_eq!(lines(false), "KEY     N\na       1\nlonger  2\n");
         assert!(lines(true).starts_with("\x1b[1mKEY     N\x1b[0m\n"));
+    }
+
+    #[test]
+    fn wide_and_combining_characters_are_aligned() {
+        let rows = ["\u{65e5}\u{672c}", "e\u{301}"].map(|key| vec![key.to_owned(), "1".into()]);
+        let lines = Table::new(&["KEY", "N"]).lines(&rows, false);
+        assert_eq!(lines, "KEY   N\n\u{65e5}\u{672c}  1\ne\u{301}     1\n");
     }
 
     #[test]

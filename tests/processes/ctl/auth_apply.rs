@@ -72,6 +72,8 @@ fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
         (String::new(), "a JSON object"),
         ("{\"roles\": {".into(), "invalid JSON"),
         ("[]".into(), "a JSON object"),
+        ("// roles\n{}".into(), "begins with a comment"),
+        ("# roles\n{}".into(), "begins with a comment"),
         (r#"{"binding": {}}"#.into(), "unknown field `binding`"),
         (r#"{"roles": {"a": {"rights": []}, "a": {"rights": []}}}"#.into(), "\"a\" is given twice"),
         (role(r#"{"verbs": ["read"], "prefx": "a/"}"#), "unknown field `prefx`"),

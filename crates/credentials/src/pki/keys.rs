@@ -46,7 +46,7 @@ impl PublicKey {
     /// [`Self::pin`] in hexadecimal.
     #[must_use]
     pub fn fingerprint(&self) -> String {
-        self.pin().map(|byte| format!("{byte:02x}")).concat()
+        hex::encode(self.pin())
     }
 
     /// A CA's name is derived from its key, so signing needs only the key.

@@ -346,5 +346,5 @@ fn is_about_path(error: &io::Error) -> bool {
 }
 
 fn digest(content: &[u8]) -> String {
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(content))
 }

@@ -1,6 +1,7 @@
 // A folder as one JSON document with types, as in `mmapctl export` and `import`. Objects nest at `/`. Values stay JSON
 // text, which keeps their digits. Names are kept in Maps, so `__proto__` and numeric names are like any other.
 
+import stripJsonComments from "strip-json-comments";
 import { type Bytes, fromText, showKey, toText, visible } from "../bytes";
 import {
   compactJson,
@@ -32,13 +33,10 @@ export function decode(file: Uint8Array): string {
 
 /** Replaces comments and trailing commas with spaces, so that errors keep their position. */
 function strictJson(text: string): string {
-  // Unterminated strings and comments match too. Retrying them at each position would take quadratic time.
-  return text
-    .replace(
-      new RegExp(`${STRING}?|(//.*|/\\*[^]*?\\*/)|/\\*[^]*`, "g"),
-      (all, comment) => comment?.replace(/./g, " ") ?? all,
-    )
-    .replace(new RegExp(`${STRING}?|[{[]\\s*,|,(?=\\s*[}\\]])`, "g"), (token) => (token === "," ? " " : token));
+  // The library's `trailingCommas` would also accept `[,]`. Unterminated strings match too, because retrying them at
+  // each position would take quadratic time.
+  const tokens = new RegExp(`${STRING}?|[{[]\\s*,|,(?=\\s*[}\\]])`, "g");
+  return stripJsonComments(text).replace(tokens, (token) => (token === "," ? " " : token));
 }
 
 /** `at` is the position of the name, and `start` that of the value. */
