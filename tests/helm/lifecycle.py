@@ -585,38 +585,8 @@ def upgrade_from(version: str, release: Release) -> None:
     release.helm("uninstall", NAME, "--wait")
 
 
-def keep_the_first_image(release: Release) -> None:
-    """A deployer without permissions for Jobs upgrades only the chart of an open release."""
-    release.kubectl("create", "role", "deployer", "--verb=*",
-                    "--resource=configmaps,secrets,services,pods,statefulsets,poddisruptionbudgets,networkpolicies")
-    release.kubectl("create", "rolebinding", "deployer", "--role=deployer", "--user=deployer")
-    flags = "--kube-as-user=deployer", "--wait"
-    assert "forbidden" in failure(lambda: release.kubectl("--as=deployer", "get", "jobs"))
-    release.helm("install", NAME, released_chart(release, "0.4.0"), *flags,
-                 "--set=replicas=1,etcd.service=open,image.tag=0.4.0")
-    release.mmapctl("--endpoint=http://127.0.0.1:2379", "put", "color", "blue")
-    for tag in "0.4.0", COMMITS["0.4.0"]:
-        release.upgrade(*flags, image={"tag": tag})
-        assert release.mmapctl("get", "color").strip() == "blue"
-    release.helm("uninstall", NAME, "--wait")
-
-
-def disable_released_access(release: Release) -> None:
-    release.install(1, released_chart(release, "0.5.0"),
-                    access={"enabled": True, "serviceAccounts": [{"name": "default", "prefixes": ["shop/"]}]})
-    token = release.kubectl("create", "token", "default", "--audience=mmapd").strip()
-    write = partial(release.request, "PUT", "/v1/keys/shop/hat", token=token)
-    release.wait(write, "the service account has access")
-    release.upgrade("--wait", "--wait-for-jobs", access={"enabled": False, "serviceAccounts": []})
-    release.settle(1)
-    assert status_of(write) == 401 and "k8s:" not in release.mmapctl("role", "ls")
-    release.upgrade("--wait")
-    assert "kind: Job" not in release.helm("get", "manifest", NAME)
-    release.helm("uninstall", NAME, "--wait")
-
-
 def supersede_failed_upgrades(release: Release) -> None:
-    """The Jobs of failed upgrades, with the chart 0.5.0 and with this one, run after a later upgrade's Job."""
+    """The Jobs of failed upgrades, with the previous chart and with this one, run after a later upgrade's Job."""
 
     def access(*names: str) -> dict[str, object]:
         return {"enabled": True, "serviceAccounts": [{"name": name, "prefixes": [f"{name}/"]} for name in names]}
@@ -628,7 +598,7 @@ def supersede_failed_upgrades(release: Release) -> None:
         return any("exited with" in log.read_text() for log in LOGS.glob(f"{release.namespace}-{job}-*.log"))
 
     wait = "--wait", "--wait-for-jobs"
-    released = released_chart(release, "0.5.0")
+    released = released_chart(release, PREVIOUS)
     release.install(1, released, image={"tag": VERSION}, access=access("web"))
     for chart, account in (released, "second"), (tools.CHART, "third"):
         release.kubelet.held.add(account)
@@ -674,11 +644,8 @@ SCENARIOS: dict[str, tuple[Callable[[Release], None], str]] = {
     "rollout": (partial(restart_with_cached_names, drain=False), tools.HELM_4),
     "drain": (partial(restart_with_cached_names, drain=True), tools.HELM_4),
     "previous-release": (partial(upgrade_from, PREVIOUS), tools.HELM_3),
-    "first-release": (partial(upgrade_from, "0.4.0"), tools.HELM_3),
-    "first-image": (keep_the_first_image, tools.HELM_3),
-    "released-access": (disable_released_access, tools.HELM_4),
 }
-NEEDED_RELEASES = {"previous-release": PREVIOUS, "first-release": "0.4.0", "first-image": "0.4.0", "released-access": "0.5.0"}
+NEEDED_RELEASES = {"previous-release": PREVIOUS}
 
 
 def start_control_plane(binaries: Path, programs: Path, stack: ExitStack, logs: Path, controllers: str,
@@ -726,7 +693,7 @@ def main() -> None:
         for version in released:
             earlier = shutil.copytree(binaries, work / version)
             shutil.copy(arguments.released / version / "mmapd", earlier / "mmapd")
-            images[f"mmapd:{version}"] = images[f"mmapd:{COMMITS[version]}"] = image.unpack(earlier, work / f"image-{version}")
+            images[f"mmapd:{version}"] = image.unpack(earlier, work / f"image-{version}")
         kubelet = Kubelet(cluster, Network(cluster, work), images, work, LOGS)
         forward((GATEWAY, 8333), lambda: ("127.0.0.1", 8333))
         # Runs before the API server is killed.

@@ -74,26 +74,28 @@ INVALID: list[tuple[object, str]] = [
     ({"access": ACCESS, "etcd": {"service": "open"}}, "needs authentication"),
     ({"tls": {"caCertificate": "ca.crt"}}, "caCertificate"),
 ]
-# For each released chart: the values that it added, and the settings that it added for them. A node rejects unknown
-# settings, so extend a list only with those that the release's image has.
-RELEASED: dict[str, tuple[list[dict[str, Any]], str]] = {
-    "0.4.0": ([
-        {}, {"etcd": {"service": "open"}, "replicas": 1, "tls": {"certManager": {"enabled": True}}},
-        {"etcd": {"service": "password"}, "monitoring": MONITORING, "listenAddress": "::", "tls": {"existingSecret": "own"},
-         "backup": {"url": "s3://a/b", "endpoint": "https://s3.example", "region": "eu-west-1", "restore": True,
-                    "credentialsSecret": "s3", "encryptTo": ["age1"], "identitySecret": "age"}},
-    ], """auth.admin_token auth.open auth.required auth.root_password auth.tokens backup.encrypt_to backup.endpoint
-          backup.identity backup.region backup.restore backup.url clients.advertise clients.cert clients.key clients.listen
-          cluster.automatic cluster.name cluster.peers http.probe_listen log.format node.id node.listen storage.db
-          storage.log tls.ca tls.cert tls.key tls.names tls.require_client_cert"""),
-    "0.5.0": ([
-        {"access": ACCESS, "recovery": {"cluster": "ab@1", "archive": "s3://a/b"}, "serviceAccount": {"create": True}},
-        {"replicas": 1, "recovery": {"file": "db", "volume": {"emptyDir": {}}}},
-    ], "auth.kubernetes_credentials auth.kubernetes_url auth.optional backup.restore_from cluster.recover"),
-    "0.6.0": ([{"access": ACCESS, "jobs": {"resources": {"limits": {"cpu": "100m"}}}}], ""),
-    "0.7.0": ([], ""),
-    "0.8.0": ([], ""),
-}
+# Values without `access`, which need no permission for Jobs.
+PLAIN_VALUES: list[dict[str, Any]] = [
+    {}, {"etcd": {"service": "open"}, "replicas": 1, "tls": {"certManager": {"enabled": True}}},
+    {"etcd": {"service": "password"}, "monitoring": MONITORING, "listenAddress": "::", "tls": {"existingSecret": "own"},
+     "backup": {"url": "s3://a/b", "endpoint": "https://s3.example", "region": "eu-west-1", "restore": True,
+                "credentialsSecret": "s3", "encryptTo": ["age1"], "identitySecret": "age"}},
+]
+# The previous release's values, and the settings that its chart made of them. A node rejects unknown settings, so add
+# only those that the release's image has.
+RELEASED_VALUES: list[dict[str, Any]] = [
+    *PLAIN_VALUES,
+    {"access": ACCESS, "recovery": {"cluster": "ab@1", "archive": "s3://a/b"}, "serviceAccount": {"create": True}},
+    {"replicas": 1, "recovery": {"file": "db", "volume": {"emptyDir": {}}}},
+    {"access": ACCESS, "jobs": {"resources": {"limits": {"cpu": "100m"}}}},
+]
+RELEASED_SETTINGS = """
+    auth.admin_token auth.kubernetes_credentials auth.kubernetes_url auth.open auth.optional auth.required
+    auth.root_password auth.tokens backup.encrypt_to backup.endpoint backup.identity backup.region backup.restore
+    backup.restore_from backup.url clients.advertise clients.cert clients.key clients.listen cluster.automatic cluster.name
+    cluster.peers cluster.recover http.probe_listen log.format node.id node.listen storage.db storage.log tls.ca tls.cert
+    tls.key tls.names tls.require_client_cert
+"""
 Objects = dict[tuple[str, str], Any]
 
 
@@ -234,44 +236,23 @@ def check_platform_values() -> None:
 
 
 def check_session_affinity() -> None:
-    """0.4.0 has it for every type, and `helm template` cannot tell an upgrade from an installation."""
+    """Installed releases have it for every type, and `helm template` cannot tell an upgrade from an installation."""
     for service, affinity in ({}, "ClientIP"), ({"sessionAffinity": None}, "ClientIP"), ({"sessionAffinity": "None"}, "None"):
         objects = render({"service": {"type": "LoadBalancer", **service}})
         assert objects["Service", "shop-mmapd-client"]["spec"]["sessionAffinity"] == affinity, service
 
 
 def check_released_images() -> None:
-    """Values that a released chart had give only settings that its image has."""
-    cases: list[dict[str, Any]] = []
-    known: set[str] = set()
-    for version, (added, names) in RELEASED.items():
-        cases += added
-        known.update(names.split())
-        given = {name for values in cases for name in setting_names(render(values | {"image": {"tag": version}}))}
-        assert given == known, f"the image {version} gets {given - known}, and no longer gets {known - given}"
-
-
-def check_image_tags() -> None:
-    def values(tag: str, service: str = "open") -> object:
-        return {"image": {"tag": tag}, "etcd": {"service": service}, "tls": {"existingSecret": "own"}}
-
-    digest = "04" * 32
-    for tag in "0.4", "v0.4.0", "0.4.0-custom_1", f"0.4.0@sha256:{digest}":
-        assert "auth.optional" not in setting_names(render(values(tag))), tag
-    for tag in "0.5.0-rc.1", "0.40.0", "0.1.7", "0.04", "2026.01.05", f"latest@sha256:{digest}", digest:
-        assert "auth.optional" in setting_names(render(values(tag))), tag
-    for before, tag, is_optional in [
-        (values("0.4.0"), "stable", False), (values("0.4.0"), "7.1.0", False), (values("0.4.0"), "", True),
-        (values("stable"), "stable", True), (values("stable", "password"), "stable", True), (values(""), "0.4.0", False),
-    ]:
-        after = render_upgrade(values(tag), *render(before).values())
-        assert ("auth.optional" in setting_names(after)) == is_optional, (before, tag)
+    """Values that the previous release's chart had give only settings that its image has."""
+    known = set(RELEASED_SETTINGS.split())
+    given = {name for values in RELEASED_VALUES for name in setting_names(render(values))}
+    assert given == known, f"the previous image gets {given - known}, and no longer gets {known - given}"
 
 
 def check_permissions() -> None:
-    """With 0.4.0's values, the chart lists nothing, and gets only resources that Helm got for 0.4.0's chart."""
+    """Without `access`, the chart lists nothing, and gets only resources that Helm needs anyway."""
     readable = {"configmaps", "pods", "secrets", "statefulsets"}
-    for values in RELEASED["0.4.0"][0]:
+    for values in PLAIN_VALUES:
         installed = render_upgrade(values, readable=readable)
         render_upgrade(values, *installed.values(), readable=readable)
 
@@ -353,11 +334,6 @@ def check_access() -> None:
     [revoking] = jobs(disabled)
     assert jobs(upgraded(*disabled.values())) == [revoking]
     assert not jobs(upgraded(*(one | done for one in disabled.values())))
-    # The chart 0.5.0 does not annotate its ConfigMap. An upgrade finds its members, or its unfinished revocation.
-    members = objects["StatefulSet", "shop-mmapd"]
-    orphan = members["spec"]["template"] | {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shop-mmapd-1"}}
-    for installed in members, orphan:
-        assert jobs(upgraded(installed, jobs(objects)[0] | done)) == [revoking]
     assert ("ConfigMap", "shop-mmapd-access-d8b28843") in disabled
 
     certificate, key = (f"-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n" for kind in ("CERTIFICATE", "PRIVATE KEY"))
@@ -393,10 +369,8 @@ def check_superseded_jobs() -> None:
     leftover["metadata"]["uid"] = "1"
     assert job(render_upgrade(values, leftover))["metadata"]["name"] != leftover["metadata"]["name"]
 
-    # An upgrade from a successful revision of the chart 0.5.0 lists no Jobs, and may have no defaults for `jobs`.
-    deployed = {"apiVersion": "v1", "kind": "Secret",
-                "metadata": {"name": "sh.helm.release.v1.shop.v0", "labels": {"status": "deployed"}}}
-    upgraded = render_upgrade(values | {"jobs": None}, first["ConfigMap", "shop-mmapd"] | {"data": {}}, deployed,
+    # Helm's stored values may have no defaults for `jobs`.
+    upgraded = render_upgrade(values | {"jobs": None}, first["ConfigMap", "shop-mmapd"],
                               readable={"configmaps", "jobs", "pods", "secrets", "statefulsets"})
     assert job(upgraded)["spec"] == job(first)["spec"]
 
@@ -457,7 +431,6 @@ def main() -> None:
     check_platform_values()
     check_session_affinity()
     check_released_images()
-    check_image_tags()
     check_permissions()
     check_image_registry()
     check_loopback_names()

@@ -10,8 +10,7 @@ allowQuorumLossInRevision: 0
 image:
   # global.imageRegistry replaces the registry in this name, or adds one.
   repository: mmapd
-  # Defaults to the chart's appVersion. An older image's tag should begin with its version, as in 0.4.0@sha256:DIGEST,
-  # so that the chart omits settings that the image lacks.
+  # Defaults to the chart's appVersion. The chart also supports the previous release.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets.

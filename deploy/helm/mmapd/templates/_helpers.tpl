@@ -131,30 +131,6 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* MAJOR.MINOR, if the image's tag begins with a version from the first chart's to this one's. Otherwise empty. */}}
-{{- define "mmapd.imageVersion" -}}
-{{- $tag := .Values.image.tag | default .Chart.AppVersion | trimPrefix "v" -}}
-{{- $chart := semver .Chart.Version -}}
-{{- with regexFind `^\d\.[1-9]?\d\b` $tag -}}
-  {{- if semverCompare (printf ">=0.4, <=%d.%d" $chart.Major $chart.Minor) . }}{{ . }}{{ end -}}
-{{- end -}}
-{{- end }}
-
-{{/* The names of the installed members' variables, as a JSON list. Empty with `helm template`. */}}
-{{- define "mmapd.installedVariables" -}}
-{{- $name := include "mmapd.name" . -}}
-{{- $pod := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" dict -}}
-{{- /* Enlarging the volumes deletes the StatefulSet, but not its pods. */ -}}
-{{- if and .Release.IsUpgrade (not $pod) -}}
-  {{- $pod = lookup "v1" "Pod" .Release.Namespace (printf "%s-1" $name) -}}
-{{- end -}}
-{{- $names := list -}}
-{{- range dig "spec" "containers" list $pod -}}
-  {{- range .env }}{{ $names = append $names .name }}{{ end -}}
-{{- end -}}
-{{- toJson $names -}}
-{{- end }}
-
 {{/* The other namespaces whose service accounts have access, as a JSON list. */}}
 {{- define "mmapd.clientNamespaces" -}}
 {{- $namespaces := list -}}

@@ -22,15 +22,7 @@
 -}}
 {{- if eq .Values.etcd.service "open" -}}
   {{- $_ := set $own "auth.open" true -}}
-  {{- /* 0.4 rejects auth.optional. If the tag has no version, members that are open without that setting may run 0.4,
-         and have no stored requirement to clear. */ -}}
-  {{- $version := include "mmapd.imageVersion" . -}}
-  {{- $omit := eq $version "0.4" -}}
-  {{- if not $version -}}
-    {{- $installed := include "mmapd.installedVariables" . | fromJsonArray -}}
-    {{- $omit = and $installed (not (has "MMAPD_AUTH__REQUIRED" $installed)) (not (has "MMAPD_AUTH__OPTIONAL" $installed)) -}}
-  {{- end -}}
-  {{- if not $omit }}{{ $_ := set $own "auth.optional" true }}{{ end -}}
+  {{- $_ := set $own "auth.optional" true -}}
 {{- else -}}
   {{- $_ := set $own "auth.required" true -}}
   {{- $_ := set $own "auth.admin_token" "/etc/mmapd/auth/token" -}}

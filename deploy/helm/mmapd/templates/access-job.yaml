@@ -11,10 +11,8 @@
 
 {{- /* After `access` is disabled, the empty document revokes everything, until a Job has succeeded in that. */ -}}
 {{- $isNeeded := or $access.enabled (dig "metadata" "annotations" "mmapd-access-enabled" "" $installed | eq "true") -}}
-{{- /* Only releases that have used `access` may need permission to list Jobs. Those have the empty document's ConfigMap,
-       or come from the chart 0.5.0, which sets no annotation. */ -}}
-{{- if and (not $isNeeded) (or (lookup "v1" "ConfigMap" .Release.Namespace $input)
-  (include "mmapd.installedVariables" . | fromJsonArray | has "MMAPD_AUTH__KUBERNETES_URL")) -}}
+{{- /* Only releases that have used `access` may need permission to list Jobs. Those have the empty document's ConfigMap. */ -}}
+{{- if and (not $isNeeded) (lookup "v1" "ConfigMap" .Release.Namespace $input) -}}
   {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
     {{- if eq (dig "metadata" "labels" "mmapd-access" "" .) $name -}}
       {{- $hasGranted := eq (dig "metadata" "annotations" "mmapd-access-enabled" "" .) "true" -}}
@@ -47,31 +45,15 @@
   {{- $job = sha256sum . | trunc 8 | print $prefix -}}
 {{- end -}}
 
-{{- /* The chart 0.5.0's Jobs ignore `access-list`. If its last upgrade failed, make the unfinished Jobs' input invalid. */ -}}
-{{- $documents := dict -}}
-{{- $previous := printf "sh.helm.release.v1.%s.v%d" .Release.Name (sub .Release.Revision 1) -}}
-{{- if and $installed (not (dig "data" "access-list" "" $installed))
-  (lookup "v1" "Secret" .Release.Namespace $previous | dig "metadata" "labels" "status" "" | ne "deployed") -}}
-  {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
-    {{- if and (eq (dig "metadata" "labels" "mmapd-access" "" .) $name) (not (dig "status" "succeeded" 0 .)) -}}
-      {{- with toJson .spec.template.spec.volumes | regexFind (printf "%s-access-[0-9a-f]{8}" $name) -}}
-        {{- $_ := set $documents . "superseded" -}}
-      {{- end -}}
-    {{- end -}}
-  {{- end -}}
-{{- end -}}
-
-{{- $labelled := include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) -}}
-{{- range $configMap, $document := set $documents $input (include "mmapd.accessDocument" .) }}
+{{- $labelled := include "mmapd.metadataWith" (dict "root" . "labels" (dict "mmapd-access" $name)) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $configMap }}
+  name: {{ $input }}
   {{- $labelled | nindent 2 }}
 data:
-  access.json: {{ toJson $document }}
+  access.json: {{ include "mmapd.accessDocument" . | toJson }}
 ---
-{{- end }}
 # Not a hook, which would make upgrades and rollbacks need a running cluster. Jobs are immutable, so the name changes.
 apiVersion: batch/v1
 kind: Job
