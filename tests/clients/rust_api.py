@@ -7,11 +7,12 @@ The other types of mmapd-api belong to the server, and may change.
 
 Items and trait implementations may be added. Fields and variants may be added only where users could not list them all.
 Every change of a signature is reported, even a compatible one. Whether an `async fn` returns a `Send` future, and the
-versions of third-party types, are not compared.
+versions of third-party types, are not compared. A change is accepted if the changelog announces it.
 """
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -163,8 +164,8 @@ def document(sources: Path) -> Item:
     return Item(crates, CLIENT, crates[CLIENT]["root"])
 
 
-def compare(released: Item, current: Item) -> list[str]:
-    """Returns the incompatible changes. The search is breadth-first, so each item is named by its shortest path."""
+def compare(released: Item, current: Item) -> list[tuple[str, str]]:
+    """Returns each incompatible item and its change. The search is breadth-first, so each has its shortest path."""
     changes = []
     seen = set()
     queue = [(CLIENT, released, current)]
@@ -174,22 +175,22 @@ def compare(released: Item, current: Item) -> list[str]:
             continue
         seen.add((old.id, new.id))
         if old.signature().text != new.signature().text:
-            changes.append(f"{path} has a different type or signature")
+            changes.append((path, "has a different type or signature"))
             continue
         for old_type, new_type in zip(old.signature().own_types, new.signature().own_types, strict=True):
             queue.append((f"{path} -> {old_type.name}", old_type, new_type))
         if (old_members := old.exhaustive_members()) is not None:
             if (new_members := new.exhaustive_members()) is None:
-                changes.append(f"{path} became non_exhaustive, or gained a private member")
+                changes.append((path, "became non_exhaustive, or gained a private member"))
             else:
-                changes += [f"{path} is exhaustive, but gained `{name}`" for name in new_members - old_members]
+                changes += [(path, f"is exhaustive, but gained `{name}`") for name in new_members - old_members]
         new_children = new.children()
         for key, child in old.children().items():
             child_path = f"{path}::{key.splitlines()[0]}"
             if key in new_children:
                 queue.append((child_path, child, new_children[key]))
             else:
-                changes.append(f"{child_path} was removed")
+                changes.append((child_path, "was removed"))
     for crate in CRATES:
         count = sum(owner == crate for (owner, _), _ in seen)
         assert count, f"no item of {crate} was found: has rustdoc's format changed?"
@@ -197,11 +198,25 @@ def compare(released: Item, current: Item) -> list[str]:
     return sorted(changes)
 
 
+def announced_names() -> set[str]:
+    """The names in backticks under "Action required", in the changelog's first section."""
+    section = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    actions = section.partition("**Action required**")[2].partition("\n**")[0]
+    return set(re.findall(r"`(\w+)`", actions))
+
+
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    if changes := compare(document(Path(sys.argv[1])), document(ROOT)):
-        sys.exit("\n".join(["these changes can break programs that use the released client:", *changes]))
+    announced = announced_names()
+    breaks = []
+    for path, change in compare(document(Path(sys.argv[1])), document(ROOT)):
+        if re.split(r"::| -> ", path)[-1] in announced:
+            print(f"announced: {path} {change}")
+        else:
+            breaks.append(f"{path} {change}")
+    if breaks:
+        sys.exit("\n".join(["these changes can break programs that use the released client:", *breaks]))
 
 
 if __name__ == "__main__":
