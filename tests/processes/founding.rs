@@ -114,7 +114,7 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
         node.wait_ready();
     }
     is_written(&cluster.nodes[1], "a", "1");
-    let refused = found("3");
+    let refused = bootstrap("3");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("belongs to cluster"), "{refused:?}");
 
     cluster.nodes[2].start();
