@@ -22,7 +22,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::text::TextReader;
+use super::text::{TextReader, explain_json};
 
 /// The content type of values that are text.
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -296,8 +296,7 @@ fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(),
     }
     read.map_err(|error| match error {
         error if error.is_io() => ReadError::Input(error.into()),
-        error if error.is_eof() => ReadError::Content(format!("the file is truncated: {error}")),
-        error => ReadError::Content(error.to_string()),
+        error => ReadError::Content(explain_json(&error)),
     })?;
     if seen.is_etcd && seen.members > 0 {
         let why = "the file mixes etcdctl's format with another one";
@@ -677,7 +676,7 @@ fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<()
         }
         let line = line.map_err(|error| match error {
             error if error.is_io() => ReadError::Input(error.into()),
-            error => wrong(format!("{error} (of that line)")),
+            error => wrong(format!("{} (positions count from that line)", explain_json(&error))),
         })?;
         let may_be_etcd = line.encoding.is_none() && line.mod_revision.is_some();
         if may_be_etcd && serde_json::from_slice(&text).is_ok_and(|it| is_etcd_key(&it)) {

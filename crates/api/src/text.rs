@@ -22,8 +22,10 @@ const PIECE: usize = 64 << 10;
 /// Why the input is not text. The message suggests a fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotText {
-    /// UTF-16 that is invalid, lacks a byte-order mark, or is not a file.
+    /// UTF-16 without a byte-order mark, or where only UTF-8 is allowed.
     Utf16,
+    /// UTF-16 with an incomplete character.
+    BrokenUtf16,
     /// A byte on this line is not UTF-8.
     Other {
         /// The number of the line, from 1.
@@ -35,6 +37,9 @@ impl fmt::Display for NotText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Utf16 => f.write_str("it is in UTF-16; save it as UTF-8"),
+            Self::BrokenUtf16 => {
+                f.write_str("it is truncated or corrupt: a UTF-16 character is incomplete")
+            }
             Self::Other { line } => write!(
                 f,
                 "line {line} is not in UTF-8, but perhaps in Windows-1252; save the file as UTF-8"
@@ -53,7 +58,7 @@ pub fn read_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     match Encoding::for_bom(bytes) {
         Some((encoding, _)) if encoding != UTF_8 => {
             let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
-            Ok(plain(&text.ok_or(NotText::Utf16)?, true).into_owned().into())
+            Ok(plain(&text.ok_or(NotText::BrokenUtf16)?, true).into_owned().into())
         }
         Some(_) | None => read_utf8(bytes),
     }
@@ -152,7 +157,7 @@ impl<R: Read> TextReader<R> {
             return Err(io::Error::other(if is_utf8 {
                 NotText::Other { line }
             } else {
-                NotText::Utf16
+                NotText::BrokenUtf16
             }));
         }
         self.has_pending_cr = !self.is_over && text.ends_with('\r');
@@ -194,6 +199,19 @@ impl<R: Read> Read for TextReader<R> {
 #[must_use]
 pub fn not_text(error: &io::Error) -> Option<NotText> {
     error.get_ref()?.downcast_ref().copied()
+}
+
+/// Describes an error in a JSON file, with its likely cause.
+#[must_use]
+pub fn explain_json(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    if error.is_eof() {
+        format!("the file is truncated: {message}")
+    } else if message.starts_with("expected value") || message.starts_with("invalid number") {
+        format!("{message}; JSON has no NaN or Infinity, and text needs double quotes")
+    } else {
+        message
+    }
 }
 
 /// Trims whitespace, byte-order marks and one pair of quotes around a value.
@@ -283,6 +301,7 @@ pub fn read_pem(bytes: &[u8]) -> Result<String, &'static str> {
     let text = match read_text(bytes) {
         Ok(text) => text,
         Err(NotText::Utf16) => return Err("is in UTF-16; save it as UTF-8"),
+        Err(NotText::BrokenUtf16) => return Err("is truncated or corrupt UTF-16"),
         Err(NotText::Other { .. }) => {
             plain(&String::from_utf8_lossy(bytes), true).into_owned().into()
         }
@@ -394,8 +413,8 @@ mod tests {
         let [marked, _] = utf16("{\"a\"");
         for (bytes, want) in [
             (&marked[2..], NotText::Utf16),
-            (&marked[..5], NotText::Utf16),
-            (b"\xff\xfe\x00\xd8a\0", NotText::Utf16),
+            (&marked[..5], NotText::BrokenUtf16),
+            (b"\xff\xfe\x00\xd8a\0", NotText::BrokenUtf16),
             (b"a\r\nb\rcaf\xe9\n", NotText::Other { line: 3 }),
             (b"caf\xc3", NotText::Other { line: 1 }),
         ] {

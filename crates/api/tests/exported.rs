@@ -172,6 +172,9 @@ fn other_files_are_named() {
         (b"\"ClusterID\" : 1\n", "-w json"),
         (b"{\"name\":\"x\",\n\"files\":[]}", "line 2"),
         (b"{\"a\":7}", "integer `7`"),
+        (b"{\"a\":NaN}", "no NaN"),
+        (b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":NaN}", "no NaN"),
+        (b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b", "truncated"),
         (b"{\"key\":\"a\",\"flags\":0,\"value\":\"YQ==\"}", "jq -s"),
         (
             b"{\n \"key\":\"a\",\n \"value\":\"1\"\n}\n{\n \"key\":\"b\"\n}",

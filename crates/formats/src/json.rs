@@ -56,15 +56,7 @@ fn syntax_error(text: &str, error: &serde_json::Error) -> Invalid {
     if text.trim().is_empty() {
         return Invalid("the file is empty".into());
     }
-    if error.is_eof() {
-        return Invalid(format!("the file is truncated: {error}"));
-    }
-    let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
-    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or_default();
-    if rest.starts_with("NaN") || rest.starts_with("Infinity") {
-        return Invalid::at(error.line(), "JSON has no NaN or Infinity; write null, or add quotes");
-    }
-    Invalid(error.to_string())
+    Invalid(api::text::explain_json(error))
 }
 
 struct Reader<'a> {

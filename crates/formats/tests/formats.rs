@@ -83,7 +83,7 @@ fn a_list_is_one_json_value() {
 #[test]
 fn numbers_that_json_lacks_are_named() {
     for number in ["NaN", "Infinity", "-Infinity"] {
-        rejects(Json, format!("{{\n\"a\": [1, {number}]}}"), "line 2: JSON has no NaN or Infinity");
+        rejects(Json, format!("{{\n\"a\": [1, {number}]}}"), "JSON has no NaN or Infinity");
     }
 }
 

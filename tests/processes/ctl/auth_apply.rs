@@ -72,6 +72,7 @@ fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
         (String::new(), "a JSON object"),
         ("{\"roles\": {".into(), "invalid JSON"),
         ("[]".into(), "a JSON object"),
+        (r#"{"roles": NaN}"#.into(), "no NaN"),
         ("// roles\n{}".into(), "begins with a comment"),
         ("# roles\n{}".into(), "begins with a comment"),
         (r#"{"binding": {}}"#.into(), "unknown field `binding`"),

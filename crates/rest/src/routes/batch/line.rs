@@ -56,7 +56,7 @@ pub(crate) fn read(line: &[u8], value_max: u64) -> Result<Write, ApiError> {
     // A file that was joined from others can have a byte-order mark on any line.
     let text = read_utf8(line).map_err(|why| {
         malformed(match why {
-            NotText::Utf16 => &"it is in UTF-16; send UTF-8",
+            NotText::Utf16 | NotText::BrokenUtf16 => &"it is in UTF-16; send UTF-8",
             NotText::Other { .. } => &"it is not in UTF-8, but perhaps in Windows-1252; send UTF-8",
         })
     })?;
