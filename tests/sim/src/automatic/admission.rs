@@ -1,11 +1,11 @@
 //! Requests for a place in the cluster, on their way to the leader and back.
 
 use engine::bootstrap::{Applicant, Denial, StoredData};
-use engine::data_dir::Joined;
+use engine::data_dir::{Joined, Marker};
 use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
 use raft::types::{ClusterId, Membership, NodeId};
 
-use super::machine::Process;
+use super::machine::{Process, data_dir};
 use super::{JOINER, Plan, REQUEST_TICKS, World, is_voter};
 use crate::scripted::url;
 
@@ -182,7 +182,15 @@ impl World {
             Err(Denial::Replaced) => {
                 assert!(!is_voter(&self.ruling.1, id, incarnation), "voter {id} gave up its data");
                 self.count("quarantined");
-                self.restart_after(id, |dir| dir.vacate(0));
+                self.stop(id);
+                let has_crashed = self.change_dir(id, |dir| dir.vacate(0)).is_none();
+                // With the marker, the next start quarantines the data, so the volume is no survivor.
+                if data_dir(&self.disk(id)).has(Marker::Vacate).unwrap() {
+                    self.machine(id).volume = None;
+                }
+                if !has_crashed {
+                    self.start(id);
+                }
             }
             Err(denial @ (Denial::HasLostEntries | Denial::OtherCluster)) => {
                 assert!(self.is_disaster(), "node {id}: {denial}");
