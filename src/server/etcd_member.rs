@@ -2,8 +2,7 @@
 //! the file `member`.
 //!
 //! If such a tool puts etcd's binary back, etcd would start empty and healthy beside mmapd's files.
-//! It exits instead if a plain file has the name of its subdirectory. mmapd 0.3.0 refuses that file
-//! too, so the file exists only once a rollback to that release is impossible.
+//! It exits instead if a plain file has the name of its subdirectory.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -14,8 +13,6 @@ use tokio::time::sleep;
 
 use replica::node::Handle;
 use settings::etcd::DataDir;
-use state::View;
-use state::rules::MEMBER_FILE;
 
 const TEXT: &str = "This directory holds mmapd's data. This file keeps etcd from starting empty here.\n\
                     To return to etcd, see \"Go back\" in mmapd's docs/replace-etcd.md.\n";
@@ -34,13 +31,13 @@ pub(crate) fn keep_etcd_out(dir: &Path) -> io::Result<()> {
     draft.publish()
 }
 
-/// Logs etcd's line once the node is ready, and creates the file `member` once it is due.
+/// Logs etcd's line once the node is ready, and creates the file `member`.
 pub(crate) async fn announce(handle: Handle, dir: PathBuf) {
     let log_ready = async {
         ready(&handle).await;
         tracing::info!("ready to serve client requests");
     };
-    tokio::join!(log_ready, maintain_file(&handle, &dir));
+    tokio::join!(log_ready, create_file(&handle, &dir));
 }
 
 async fn ready(handle: &Handle) {
@@ -53,25 +50,7 @@ async fn ready(handle: &Handle) {
     }
 }
 
-async fn due(handle: &Handle) {
-    while !handle.until(RETRY, |view: &View| view.rules() >= MEMBER_FILE).await {
-        // The wait fails at once if the node has stopped.
-        sleep(READY_POLL).await;
-    }
-}
-
-async fn maintain_file(handle: &Handle, dir: &Path) {
-    tokio::select! {
-        biased;
-        () = due(handle) => {}
-        () = ready(handle) => {
-            // A file that earlier data left here would prevent a rollback.
-            if !handle.has_displaced_files() {
-                let _ = std::fs::remove_file(dir.join(DataDir::MEMBER));
-            }
-            due(handle).await;
-        }
-    }
+async fn create_file(handle: &Handle, dir: &Path) {
     let create = || {
         if handle.has_displaced_files() {
             return Err(io::Error::other("the path no longer leads to this node's files"));

@@ -7,6 +7,7 @@ pub mod http;
 pub(crate) mod managed;
 pub(crate) mod memory;
 mod notify;
+mod old_data;
 mod open_files;
 pub(crate) mod path_slips;
 pub(crate) mod pid_one;

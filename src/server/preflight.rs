@@ -7,12 +7,12 @@ use archive::Destination;
 
 use super::managed::CONFIG_FILE;
 use super::path_slips::{check_paths, check_shared_log};
-use super::{audit, open_files};
+use super::{audit, old_data, open_files};
 use crate::exit::{Exit, Fatal};
 use replica::node::bootstrap::{StartupAction, StartupError, startup_action};
 use replica::node::{check_cluster_id, peek};
 use settings::{Config, Storage, show_size};
-use store::StoreError;
+use store::{Peeked, StoreError};
 
 /// Both the start and `--check-config` run this, so add new checks here. Returns warnings.
 pub(crate) fn check(config: &Config) -> Result<Vec<String>, Fatal> {
@@ -20,6 +20,7 @@ pub(crate) fn check(config: &Config) -> Result<Vec<String>, Fatal> {
     open_files::check(config)?;
     let about_paths = check_paths(config)?;
     store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
+    old_data::check_hold(config)?;
     archive::check_settings(&config.backup).map_err(archive::Error::from)?;
     Ok(about_paths.into_iter().chain(warnings(config)).collect())
 }
@@ -73,6 +74,7 @@ fn small_map(storage: &Storage) -> Option<String> {
 pub(crate) fn check_without_starting(config: &Config) -> Result<Vec<String>, Fatal> {
     let mut found = check(config)?;
     check_data(config)?;
+    found.extend(old_data::warning(config));
     found.extend(check_shared_log(config)?);
     // A running node logs this when it opens the archive, whose URL the cluster may store.
     let destination = Destination::new(&config.backup.url, &config.backup).ok();
@@ -88,7 +90,9 @@ fn check_data(config: &Config) -> Result<(), Fatal> {
         action => action?,
     };
     let db = &config.storage.db;
-    let (StartupAction::Nothing, Some(identity)) = (action, store::peek_identity(db)) else {
+    let (StartupAction::Nothing, Some(Peeked { identity, .. })) =
+        (action, store::peek_database(db))
+    else {
         return Ok(());
     };
     if identity.node.0 != config.node.id {

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::support::process::{Cluster, Node, wait_for_newest_rules};
 use crate::support::programs::{code_and_text, mmapctl};
-use crate::support::released::held_at;
 use crate::tls::runtime;
 
 fn start(size: u64) -> Cluster {
@@ -133,18 +132,6 @@ fn bad_input_gets_its_reason_and_changes_nothing() {
     assert_eq!(ask(node, "GET /v1/keys", &[], "").1["revision"], last["revision"]);
     ask(node, "PUT /v1/quotas/storage?prefix=n", &[], r#"{"keys":0}"#);
     assert_eq!(increment(node, "n", "").1["code"], "over-quota");
-}
-
-#[test]
-fn increments_wait_for_their_feature_version() {
-    let mut cluster = held_at(8, 1);
-    cluster.start_all();
-    for (path, body) in [("increment/n", ""), ("txn", r#"{"else":[{"increment":{"key":"n"}}]}"#)] {
-        let (status, problem) =
-            ask(&cluster.nodes[0], &format!("POST /v1/{path}?timeout=1s"), &[], body);
-        assert_eq!(status, 422, "{problem}");
-        assert!(problem["detail"].as_str().unwrap().contains("feature version 11"), "{problem}");
-    }
 }
 
 #[test]

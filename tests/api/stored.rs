@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::auth::{ask, guarded};
 use crate::support::http::{Reply, Server};
 use crate::support::process::{Client, wait_for_newest_rules};
-use crate::support::released::held_at;
 use settings::Config;
 
 const AXIOS: (&str, &str) = ("Accept", "application/json, text/plain, */*");
@@ -180,15 +179,4 @@ fn a_cursor_needs_permission_for_its_prefix() {
             format!("/v1/keys?cursor={}", first.json()["next"].as_str().expect("a cursor"));
         assert_eq!(ask(&server, "app-token", "GET", &target, "").status, status, "{prefix}");
     }
-}
-
-/// Nodes of older releases must be able to continue the listing.
-#[test]
-fn a_cursor_has_a_prefix_only_with_its_feature_version() {
-    let mut cluster = held_at(8, 1);
-    cluster.start_all();
-    let mut client = cluster.nodes[0].client();
-    fill(&mut client);
-    assert_eq!(later_pages(&mut client, "", "&prefix=tmp/"), ["tmp/2", "tmp/3/x"]);
-    assert!(later_pages(&mut client, "", "").contains(&"users/ann".to_owned()));
 }

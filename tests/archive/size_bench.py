@@ -1,8 +1,7 @@
 """Measures the size of backups and of the archive:  python3 -m tests.archive.size_bench PATH_TO_MMAPD
 
-Compares with a cluster that holds feature version 6, and so the formats of 0.3.0. Fails if a backup's size depends on
-the history, if a full backup of random values exceeds twice their size, or if a day of overwrites takes more than a
-third of the old space.
+Fails if a backup's size depends on the history, if a full backup of random values exceeds twice their size, or if a day
+of overwrites takes more space than the written values.
 """
 
 import argparse
@@ -14,26 +13,15 @@ import tempfile
 import time
 import uuid
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.archive.harness import archived
-from tests.support.commands import ROOT, run
 from tests.support.nodes import Mmapd, get
 
 MIB = 1 << 20
 # The size of the values in each store.
 STORE_BYTES = 4 * MIB
 WRITES_PER_SECOND = 195
-OLD = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
-NEW: dict[str, str] = {}
-
-
-def new_node(binary: Path, settings: dict[str, str]) -> Mmapd:
-    node = Mmapd(binary, settings=settings)
-    if settings == OLD:
-        run(binary, "restore", ROOT / "tests/released/feature-version-6.backup", "--db=0/db", "--log=0/log", cwd=node.folder)
-    return node
 
 
 def key(number: int) -> bytes:
@@ -79,11 +67,11 @@ def archiving(cluster: Mmapd) -> Iterator[Path]:
         cluster.kill(0)
 
 
-def file_sizes(binary: Path, settings: dict[str, str]) -> tuple[int, int]:
+def file_sizes(binary: Path) -> tuple[int, int]:
     """The size of a backup file before and after each key is overwritten five times."""
     rng = random.Random(1)
     sizes = []
-    with new_node(binary, settings) as cluster:
+    with Mmapd(binary) as cluster:
         for rounds in (1, 5):
             for _ in range(rounds):
                 write(cluster, (rng.randbytes(1100) for _ in range(STORE_BYTES // 1100)))
@@ -91,22 +79,22 @@ def file_sizes(binary: Path, settings: dict[str, str]) -> tuple[int, int]:
     return sizes[0], sizes[1]
 
 
-def full_ratio(binary: Path, settings: dict[str, str], length: int) -> float:
+def full_ratio(binary: Path, length: int) -> float:
     """The size of a full backup in the archive, relative to its random values."""
     rng = random.Random(1)
     keys = STORE_BYTES // length
-    with new_node(binary, settings) as cluster:
+    with Mmapd(binary) as cluster:
         write(cluster, (rng.randbytes(length) for _ in range(keys)))
         with archiving(cluster) as archive:
             return (size(archive, "full") + size(archive, "parts")) / (keys * length)
 
 
-def day_bytes(binary: Path, settings: dict[str, str], items: int, seconds: int) -> float:
+def day_bytes(binary: Path, items: int, seconds: int) -> float:
     """One full backup, and the log of some seconds of overwrites, extrapolated to a day."""
     rng = random.Random(1)
     keys = STORE_BYTES // len(order(rng, items))
     writes = seconds * WRITES_PER_SECOND
-    with new_node(binary, settings) as cluster:
+    with Mmapd(binary) as cluster:
         write(cluster, (order(rng, items) for _ in range(keys)))
         with (archiving(cluster) as archive,
               contextlib.closing(http.client.HTTPConnection("127.0.0.1", cluster.ports[0])) as connection):
@@ -129,21 +117,20 @@ def main() -> None:
     parser.add_argument("binary", type=lambda text: Path(text).resolve())
     parser.add_argument("--seconds", type=int, default=15, help="duration of the overwrites")
     args = parser.parse_args()
-    with ThreadPoolExecutor() as pool:
-        old, new = pool.map(lambda settings: file_sizes(args.binary, settings), [OLD, NEW])
-        print(f"backup file of {STORE_BYTES // MIB} MiB of values, before and after 5 overwrites of each key: "
-              f"{new[0] / MIB:.1f} and {new[1] / MIB:.1f} MiB; old format {old[0] / MIB:.1f} and {old[1] / MIB:.1f} MiB")
-        assert new[0] == new[1], "the size depends on the history"
-        for length in (256, 1100):
-            old_ratio, ratio = pool.map(full_ratio, [args.binary] * 2, [OLD, NEW], [length] * 2)
-            print(f"full backup of random values of {length} bytes: {ratio:.2f} times their size; "
-                  f"old format {old_ratio:.2f}")
-            assert ratio <= 2
-        for items in (1, 20):
-            old_day, day = pool.map(day_bytes, [args.binary] * 2, [OLD, NEW], [items] * 2, [args.seconds] * 2)
-            print(f"a day of overwrites of JSON values of about {len(order(random.Random(1), items))} bytes: "
-                  f"{day / 2**30:.2f} GiB; old format {old_day / 2**30:.2f} GiB ({day / old_day:.0%})")
-            assert day <= old_day / 3
+    before, after = file_sizes(args.binary)
+    print(f"backup file of {STORE_BYTES // MIB} MiB of values, before and after 5 overwrites of each key: "
+          f"{before / MIB:.1f} and {after / MIB:.1f} MiB")
+    assert before == after, "the size depends on the history"
+    for length in (256, 1100):
+        ratio = full_ratio(args.binary, length)
+        print(f"full backup of random values of {length} bytes: {ratio:.2f} times their size")
+        assert ratio <= 2
+    for items in (1, 20):
+        length = len(order(random.Random(1), items))
+        day, written = day_bytes(args.binary, items, args.seconds), length * WRITES_PER_SECOND * 86_400
+        print(f"a day of overwrites of JSON values of about {length} bytes: "
+              f"{day / 2**30:.2f} GiB, or {day / written:.0%} of the values")
+        assert day <= written
 
 
 if __name__ == "__main__":

@@ -91,22 +91,6 @@ def held_upgrade(mmapd: Path, previous: Path | None = None) -> None:
         wait_for((store.folder / "0/member").is_file, "the file `member` exists")
 
 
-def held_at_version_6(mmapd: Path) -> None:
-    """The file `member` would prevent a rollback to 0.3.0."""
-    store = Deployment(mmapd, mmapd, 1)
-    store.settings = HELD
-    with store:
-        member = store.folder / "0/member"
-        backup = ROOT / "tests/released/feature-version-6.backup"
-        restart(store, f"rm -r 0; mmapd restore '{backup}' --data-dir 0")
-        store.shell(f"etcdctl put size large; {SAVE}\nmmapd restore snapshot.db --data-dir restored")
-        assert not member.exists() and not (store.folder / "restored/member").exists()
-        restart(store, "touch 0/member")
-        wait_for(lambda: not member.exists(), "the file of earlier data is removed")
-        store.shell(f"mmapctl --endpoint {store.urls[0]} cluster upgrade --finalize")
-        wait_for(member.is_file, "the file `member` exists")
-
-
 def restored_cluster(mmapd: Path) -> None:
     with Deployment(mmapd, install.etcd()) as store:
         store.shell(f"etcdctl put color blue; etcdctl user add root:secret; etcdctl auth enable; "
@@ -293,7 +277,7 @@ def main() -> None:
     checks: dict[str, Callable[[Path], None]] = {
         check.__name__: check
         for check in (etcd_put_back, restored_cluster, restored_member, oversized_role, options_of_distributions,
-                      implied_ipv6, held_at_version_6, piped_help)}
+                      implied_ipv6, piped_help)}
     checks["held_upgrade"] = lambda mmapd: held_upgrade(mmapd, args.previous)
     for name in args.checks or checks:
         began = time.monotonic()

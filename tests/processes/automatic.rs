@@ -317,20 +317,6 @@ fn backups_that_empty_nodes_would_not_find_raise_the_alarm() {
 }
 
 #[test]
-fn a_secret_file_waits_for_the_feature_version_that_can_record_it() {
-    let mut pods = Pods::new(1);
-    pods.set("CLUSTER__AUTOMATIC", "false");
-    pods.set("CLUSTER__HOLD_UPGRADE", "true");
-    crate::upgrade::restore_version_6(&pods.node(1).dir, &[]);
-    pods.spawn(&[1]);
-    pods.waits(1, "need feature version 7");
-    pods.node(1).kill();
-    pods.set("CLUSTER__HOLD_UPGRADE", "false");
-    pods.start(&[1]);
-    pods.put(1, "allowed");
-}
-
-#[test]
 fn a_cluster_that_lost_all_volumes_restores_the_newest_archive_if_it_is_told_to() {
     let mut pods = Pods::new(3);
     let archive = pods.dir.path().join("archive");

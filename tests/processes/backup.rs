@@ -213,22 +213,21 @@ fn write_and_archive(node: &Node, value: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn nodes_restored_from_full_backups_with_and_without_the_history_are_one_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let url = dir.path().display().to_string();
     let settings = format!("[backup]\nurl = '{url}'\ninterval = '100ms'\nfull_interval = '100ms'");
     let mut old = Cluster::new(1, &settings);
     let node = &mut old.nodes[0];
-    crate::upgrade::restore_version_6(&node.dir, &["--config", "node.toml"]);
-    node.env.push(("MMAPD_CLUSTER__HOLD_UPGRADE".into(), "true".into()));
+    node.program = crate::upgrade::Release::named("0.3.0").binary();
     node.start();
     write_and_archive(node, "a");
     write_and_archive(node, "b");
     let with_history = manifests(dir.path()).len();
     node.kill();
-    node.env.pop();
+    node.program = crate::support::programs::MMAPD.into();
     node.start();
-    wait("the upgrade", || node.number("rules").filter(|version| *version >= 7));
     write_and_archive(node, "c");
     let without_history = manifests(dir.path()).len();
     let deleted = node.client().ask("DELETE", "/v1/keys/long", &[], b"");

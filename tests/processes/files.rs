@@ -12,7 +12,7 @@ fn run(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
     code_and_text(mmapd(dir).args(args))
 }
 
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for path in fs::read_dir(dir).expect("a directory").map(|it| it.expect("an entry").path()) {
         found.extend(if path.is_dir() { contents(&path) } else { BTreeMap::new() });
@@ -123,23 +123,25 @@ fn check_reports_every_kind_of_corrupt_marker() {
 /// Version 0.1.0 writes such a backup of a corrupt database.
 #[test]
 fn verify_rejects_corrupt_data_inside_valid_checksums() {
-    check_corruption_inside_valid_checksums(true, "page");
-    check_corruption_inside_valid_checksums(false, "digest");
+    let released = tempfile::tempdir().expect("a directory");
+    crate::support::released::unpack(released.path());
+    let file = fs::read(released.path().join("exports/online.backup")).expect("a backup");
+    check_corruption_inside_valid_checksums(file, true, "page");
+
+    let cluster = Cluster::start(1, "");
+    let mut client = cluster.nodes[0].client();
+    client.put("digits", "0123456789abcdef").expect("a response");
+    let file = client.get("/v1/backup").expect("a response").body;
+    check_corruption_inside_valid_checksums(file, false, "digest");
 }
 
 /// A backup consists of pages up to feature version 6, and then of pairs.
-fn check_corruption_inside_valid_checksums(has_pages: bool, finding: &str) {
-    let mut cluster =
-        if has_pages { crate::upgrade::held_at_version_6(1) } else { Cluster::new(1, "") };
-    cluster.start_all();
-    let node = &cluster.nodes[0];
-    let rules = if has_pages { 6 } else { u64::from(state::RULES.0) };
-    wait("the feature version", || node.number("rules").filter(|it| *it == rules));
-    node.client().put("color", "ultramarine").expect("a response");
-    let mut file = node.client().get("/v1/backup").expect("a response").body;
-    fs::write(node.dir.join("intact"), &file).expect("a file");
+fn check_corruption_inside_valid_checksums(mut file: Vec<u8>, has_pages: bool, finding: &str) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    fs::write(dir.join("intact"), &file).expect("a file");
     for at in 0..file.len() {
-        if file[at..].starts_with(b"ultramarine") {
+        if file[at..].starts_with(b"0123456789abcdef") {
             file[at] = b'U';
         }
     }
@@ -154,14 +156,14 @@ fn check_corruption_inside_valid_checksums(has_pages: bool, finding: &str) {
     }
     let (body, checksum) = file.split_last_chunk_mut().expect("a checksum");
     *checksum = crc32c::crc32c(body).to_le_bytes();
-    fs::write(node.dir.join("corrupt"), &file).expect("a file");
+    fs::write(dir.join("corrupt"), &file).expect("a file");
 
-    let before = contents(&node.dir).into_keys().collect::<Vec<_>>();
-    assert_eq!(run(&node.dir, &["verify", "intact"]).0, Some(0));
-    let (code, message) = run(&node.dir, &["verify", "corrupt"]);
+    let before = contents(dir).into_keys().collect::<Vec<_>>();
+    assert_eq!(run(dir, &["verify", "intact"]).0, Some(0));
+    let (code, message) = run(dir, &["verify", "corrupt"]);
     assert!(code == Some(1) && message.contains(finding), "{code:?}: {message}");
-    assert!(contents(&node.dir).into_keys().eq(before), "no temporary file is left");
-    assert_eq!(run(&node.dir, &["restore", "corrupt", "--db", "d", "--log", "l"]).0, Some(65));
+    assert!(contents(dir).into_keys().eq(before), "no temporary file is left");
+    assert_eq!(run(dir, &["restore", "corrupt", "--db", "d", "--log", "l"]).0, Some(65));
 }
 
 #[test]

@@ -46,7 +46,6 @@ mod lost_databases;
 mod members;
 mod memory;
 mod net;
-mod old_voters;
 mod outdated;
 mod overview;
 mod pacing;

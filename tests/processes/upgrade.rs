@@ -4,7 +4,7 @@
 //! them; they are never made again. The ignored tests run the binaries of releases:
 //! `.ci/long upgrades older-upgrades` builds them, in directories below `MMAPD_RELEASED`.
 
-mod older;
+mod floor;
 
 use crate::accounts::{ask, ok, set_tokens};
 use crate::archive::Fixture;
@@ -13,18 +13,17 @@ use crate::support::timing::default_timeouts;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use flate2::read::GzDecoder;
 use raft::types::{ClusterId, NodeId, Rules};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 use support::process::{Cluster, Node, free_port, metric, wait};
 use support::programs::{MMAPD, isolated, mmapctl, mmapd};
-use support::released::{held_at, recorded, restore_version};
+use support::released::{recorded, unpack};
 use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
@@ -34,24 +33,10 @@ const NEWEST: u64 = state::RULES.0 as u64;
 const SHORT_LOG: &str =
     "[storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"64KiB\"\nlog_retain = \"0B\"\n";
 
-pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
-    restore_version(6, dir, args);
-}
-
-/// A cluster that holds feature version 6. It is not started yet.
-pub(crate) fn held_at_version_6(size: u64) -> Cluster {
-    held_at(6, size)
-}
-
 /// Answers by the path that was asked, of each store.
 fn facts() -> BTreeMap<String, BTreeMap<String, Json>> {
     let text = fs::read(recorded().join("facts.json")).expect("the facts");
     serde_json::from_slice(&text).expect("they are JSON")
-}
-
-fn unpack(to: &Path) {
-    let file = File::open(recorded().join("stores.tar.gz")).expect("the stores");
-    tar::Archive::new(GzDecoder::new(file)).unpack(to).expect("room for them");
 }
 
 /// Where `got` lacks or changes what `want` has; it may have more.
@@ -176,11 +161,14 @@ fn a_cluster_of_the_released_version_goes_on() {
             Node::new(*id, *port, &dir.path().join(format!("cluster{id}")), &args)
         })
         .collect();
-    nodes.iter_mut().for_each(Node::spawn);
-    for node in &mut nodes {
+    // A majority serves without waiting for the third member.
+    nodes[..2].iter_mut().for_each(Node::spawn);
+    for node in &mut nodes[..2] {
         node.wait_ready();
         is_whole(node, &facts["cluster"]);
+        assert!(rules(node) >= Some(state::PREVIOUS_RULES.0.into()));
     }
+    nodes[2].start();
     for node in &nodes {
         wait("the newest rules", || (rules(node)? == NEWEST).then_some(()));
         is_whole(node, &facts["cluster"]);
@@ -205,7 +193,7 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Release {
+pub(crate) struct Release {
     version: &'static str,
     /// The newest rules that it knows.
     rules: u64,
@@ -227,11 +215,11 @@ impl Release {
         releases().last().expect("a release")
     }
 
-    fn named(version: &str) -> Self {
+    pub(crate) fn named(version: &str) -> Self {
         releases().find(|it| it.version == version).expect("a release")
     }
 
-    fn binary(self) -> PathBuf {
+    pub(crate) fn binary(self) -> PathBuf {
         let directory = std::env::var_os("MMAPD_RELEASED").expect("MMAPD_RELEASED is set");
         let binary = PathBuf::from(directory).join(self.version).join("mmapd");
         let output = isolated(&binary).arg("--version").output().expect("the release is built");
@@ -242,11 +230,6 @@ impl Release {
     /// Whether an upgrade from this release raises the feature version.
     fn is_outdated(self) -> bool {
         self.rules < NEWEST
-    }
-
-    /// Whether this release has continuous backups, and can take over from a held upgrade.
-    fn allows_rollback(self) -> bool {
-        self.rules >= 6
     }
 
     /// What `mmapctl cluster upgrade` says while these members still run this release.
@@ -260,24 +243,12 @@ impl Release {
     }
 }
 
-/// Runs a test with each release in `UPGRADE_FROM` that it applies to. The default is the previous
-/// release.
-fn with_releases(applies: fn(Release) -> bool, test: fn(Release)) {
-    let selected = match std::env::var("UPGRADE_FROM") {
-        Ok(versions) => versions.split(' ').map(Release::named).collect(),
-        Err(_) => vec![Release::previous()],
-    };
-    for release in selected.into_iter().filter(|it| applies(*it)) {
-        println!("from version {}", release.version);
-        test(release);
-    }
-}
-
 #[test]
 fn a_held_upgrade_keeps_the_feature_version_of_the_last_listed_release() {
     let previous = Release::previous();
     // Until a change needs a new feature version, this binary has that of the previous release.
     assert!(!previous.is_outdated() || previous.rules == u64::from(state::PREVIOUS_RULES.0));
+    assert!(!previous.is_outdated() || engine::WAYS_TO_UPGRADE.contains(previous.version));
 }
 
 fn today() -> PathBuf {
@@ -357,10 +328,7 @@ fn wait_for_rules(cluster: &Cluster, want: u64) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
     default_timeouts();
-    with_releases(|_| true, rolling_upgrade);
-}
-
-fn rolling_upgrade(release: Release) {
+    let release = Release::previous();
     let mut cluster = of_released(release, 3, "");
     let torture = Torture::start(&cluster);
     restart(&mut cluster.nodes[0], today());
@@ -387,8 +355,7 @@ fn rolling_upgrade(release: Release) {
     node.program = release.binary();
     node.spawn();
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
-    let reason = if release.rules == 1 { "databases have format" } else { "needs a newer mmapd" };
-    assert!(node.log_tail().contains(reason), "{}", node.log_tail());
+    assert!(node.log_tail().contains("needs a newer mmapd"), "{}", node.log_tail());
     node.program = today();
     node.start();
     cluster.settle();
@@ -398,11 +365,7 @@ fn rolling_upgrade(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
     default_timeouts();
-    // 0.1.0 has no etcd API.
-    with_releases(|it| it.version != "0.1.0", upgrade_with_a_tokens_file);
-}
-
-fn upgrade_with_a_tokens_file(release: Release) {
+    let release = Release::previous();
     let mut cluster = Cluster::new(3, "");
     for node in &mut cluster.nodes {
         set_tokens(node, &["admin", "ci"]);
@@ -442,26 +405,6 @@ fn finalize(cluster: &Cluster) -> Output {
 }
 
 #[test]
-fn a_new_member_holds_the_feature_version_of_its_cluster() {
-    let mut cluster = held_at_version_6(1);
-    cluster.start_all();
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut late = late_comer(today(), &cluster.nodes[0], dir.path());
-    hold(&mut late, true);
-    late.start();
-    wait("the new member announces version 6", || {
-        let all = cluster.nodes[0].client().get("/v1/cluster").ok()?.json();
-        (all["members"][1]["knows_rules"] == 6).then_some(())
-    });
-    let output = ctl(&cluster).args(["cluster", "upgrade"]).output().expect("mmapctl runs");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("feature version 6: the upgrade is held"), "{text}");
-    assert!(text.contains(&format!("activates version {NEWEST}")), "{text}");
-    assert!(finalize(&cluster).status.success());
-    wait_for_completion(&cluster);
-}
-
-#[test]
 fn a_held_upgrade_is_finalized_only_with_all_members() {
     let mut cluster = Cluster::start(3, "[cluster]\nhold_upgrade = true\n");
     wait_for_rules(&cluster, NEWEST - 1);
@@ -489,10 +432,7 @@ fn a_held_upgrade_is_finalized_only_with_all_members() {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
     default_timeouts();
-    with_releases(Release::allows_rollback, roll_back_and_finalize);
-}
-
-fn roll_back_and_finalize(release: Release) {
+    let release = Release::previous();
     let mut cluster = of_released(release, 3, SHORT_LOG);
     let torture = Torture::start(&cluster);
     let switch = |cluster: &mut Cluster, is_new: bool| {
@@ -547,10 +487,7 @@ fn roll_back_and_finalize(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn an_archive_of_a_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
     default_timeouts();
-    with_releases(Release::allows_rollback, continue_archive);
-}
-
-fn continue_archive(release: Release) {
+    let release = Release::previous();
     let mut it = Fixture::new(3, "");
     it.cluster.nodes.iter_mut().for_each(|node| node.program = release.binary());
     it.cluster.start_all();
@@ -576,9 +513,6 @@ fn continue_archive(release: Release) {
         assert!(is_restored && reached.and_then(|it| it.parse().ok()) >= revisions.last().copied());
     }
     assert!(finalize(&it.cluster).status.success());
-    if release.rules < Release::named("0.4.0").rules {
-        it.until("a compressed full backup", |status| status["full"][1].is_object());
-    }
     revisions.push(it.archived(it.put("k", "finalized")));
     for revision in revisions {
         it.restores(&["--revision", &revision.to_string()], revision);
@@ -595,10 +529,10 @@ fn continue_archive(release: Release) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_node_that_was_off_during_the_switch_follows_it() {
     default_timeouts();
-    with_releases(Release::is_outdated, upgrade_with_a_node_down);
-}
-
-fn upgrade_with_a_node_down(release: Release) {
+    let release = Release::previous();
+    if !release.is_outdated() {
+        return;
+    }
     let mut cluster = of_released(release, 5, "");
     for node in 0..4 {
         restart(&mut cluster.nodes[node], today());
@@ -619,17 +553,12 @@ fn upgrade_with_a_node_down(release: Release) {
     }
     cluster.nodes[3].program = release.binary();
     cluster.nodes[3].spawn();
-    upgrade_outdated(&mut cluster, release);
+    upgrade_outdated(&mut cluster);
     cluster.settle();
 }
 
 /// Checks that node 4 is known to be too old and gets no keys, and upgrades it.
-fn upgrade_outdated(cluster: &mut Cluster, release: Release) {
-    if release.rules == 1 {
-        wait("it is called too old", || (upgrade(cluster)["outdated"] == json!([4])).then_some(()));
-        assert_eq!(cluster.nodes[3].number("keys"), Some(0), "it took nothing");
-        return restart(&mut cluster.nodes[3], today());
-    }
+fn upgrade_outdated(cluster: &mut Cluster) {
     let node = &mut cluster.nodes[3];
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
     assert!(node.log_tail().contains("needs a newer mmapd"), "{}", node.log_tail());
@@ -652,10 +581,10 @@ fn late_comer(program: PathBuf, via: &Node, dir: &Path) -> Node {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_released_node_that_joins_too_late_gets_nothing_and_is_named() {
     default_timeouts();
-    with_releases(Release::is_outdated, join_after_the_upgrade);
-}
-
-fn join_after_the_upgrade(release: Release) {
+    let release = Release::previous();
+    if !release.is_outdated() {
+        return;
+    }
     let mut cluster = Cluster::start(3, "");
     wait_for_rules(&cluster, NEWEST);
     let (leader, _) = cluster.leader_after(0);
@@ -667,7 +596,7 @@ fn join_after_the_upgrade(release: Release) {
         assert_eq!(reply.expect("an answer").status, 201, "the others go on");
     }
     cluster.nodes.push(late);
-    upgrade_outdated(&mut cluster, release);
+    upgrade_outdated(&mut cluster);
     wait("it has caught up", || (cluster.nodes[3].number("keys")? == 50).then_some(()));
     cluster.settle();
 }
@@ -684,10 +613,7 @@ fn got_a_snapshot(node: &Node) {
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
     default_timeouts();
-    with_releases(|_| true, snapshots_in_a_mixed_cluster);
-}
-
-fn snapshots_in_a_mixed_cluster(release: Release) {
+    let release = Release::previous();
     let mut cluster = of_released(release, 3, SHORT_LOG);
     for node in 0..2 {
         restart(&mut cluster.nodes[node], today());

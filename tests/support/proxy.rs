@@ -35,7 +35,7 @@ impl Held {
     fn holds(self, bytes: &[u8]) -> bool {
         match self {
             Self::Nothing | Self::Briefly => false,
-            Self::From(text) => last_byte_of(text, bytes).is_some(),
+            Self::From(text) => bytes.windows(text.len()).any(|part| part == text.as_bytes()),
             Self::Everything => true,
         }
     }
@@ -47,8 +47,6 @@ struct State {
     accepted: usize,
     /// The traffic of this many first connections is discarded.
     discarded: usize,
-    misspelled: Option<&'static str>,
-    misspellings: usize,
     sockets: Vec<Weak<TcpStream>>,
 }
 
@@ -66,15 +64,7 @@ impl Proxy {
     pub(crate) fn start(node: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (backend, held) = (Backend::Node(node), Held::Nothing);
-        let state = State {
-            backend,
-            held,
-            accepted: 0,
-            discarded: 0,
-            misspelled: None,
-            misspellings: 0,
-            sockets: Vec::new(),
-        };
+        let state = State { backend, held, accepted: 0, discarded: 0, sockets: Vec::new() };
         let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new() });
         let proxy = Self { address: listener.local_addr().unwrap(), shared: Arc::clone(&shared) };
         thread::spawn(move || {
@@ -98,15 +88,6 @@ impl Proxy {
 
     pub(crate) fn hold(&self, held: Held) {
         self.change(|state| state.held = held);
-    }
-
-    /// Changes the last letter of this route in requests, so that the node responds with 404.
-    pub(crate) fn misspell(&self, route: &'static str) {
-        self.change(|state| state.misspelled = Some(route));
-    }
-
-    pub(crate) fn misspellings(&self) -> usize {
-        self.shared.state.lock().unwrap().misspellings
     }
 
     /// Keeps the current connections open, but discards their traffic. New ones work.
@@ -153,12 +134,7 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, number: usize, shared: &Sha
     let is_forwarded = || number > state().discarded;
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
-        let bytes = &mut buffer[..count];
-        let misspelled = state().misspelled;
-        if let Some(at) = misspelled.and_then(|route| last_byte_of(route, bytes)) {
-            bytes[at] = b'_';
-            state().misspellings += 1;
-        }
+        let bytes = &buffer[..count];
         let held = shared.changed.wait_while(state(), |it| it.held.holds(bytes)).unwrap().held;
         if held == Held::Briefly {
             (0..10).for_each(|_| pause());
@@ -170,10 +146,6 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, number: usize, shared: &Sha
     if is_forwarded() {
         drop(to.shutdown(Shutdown::Write));
     }
-}
-
-fn last_byte_of(text: &str, bytes: &[u8]) -> Option<usize> {
-    Some(bytes.windows(text.len()).position(|part| part == text.as_bytes())? + text.len() - 1)
 }
 
 fn error_page(mut client: TcpStream, status: u16) -> io::Result<u64> {

@@ -24,7 +24,7 @@ from tests.upgrade.load import PREFIX, Change, Load, events
 # From 200,000 keys on, the database stores small overwrites as patches.
 LARGE_STORE = 201_000
 HOLD = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
-# `mmapctl backups now` needs feature version 7, which 0.3.0 lacks.
+# Both releases take full backups during the upgrade.
 FULL_BACKUPS = {"MMAPD_BACKUP__FULL_INTERVAL": "20s"}
 PASSWORD = "a password of the previous release"
 

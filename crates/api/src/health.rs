@@ -186,14 +186,14 @@ pub struct Observations {
     pub backups: Option<BackupEvidence>,
     /// The bytes that its busiest callers wrote in the last ten minutes.
     pub writers: BTreeMap<String, u64>,
-    /// Absent before version 0.6.0.
+    /// Its open connections.
     pub connections: Option<ConnectionUsage>,
-    /// Set if its own work has made no progress for a second or more. Absent before version 0.8.0.
+    /// Set if its own work has made no progress for a second or more.
     pub stalled: Option<crate::answers::Stalled>,
-    /// Whether it has a leader, but has not caught up with it. Absent before version 0.8.0.
+    /// Whether it has a leader, but has not caught up with it.
     #[serde(default)]
     pub is_catching_up: bool,
-    /// Set on a leader while another voter would commit much sooner. Absent before version 0.8.0.
+    /// Set on a leader while another voter would commit much sooner.
     pub slow_leader: Option<SlowLeader>,
 }
 
@@ -259,7 +259,7 @@ pub struct BackupEvidence {
     /// When the node's Azure SAS token expires, if it uses one that states its expiry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sas_expires_ms: Option<u64>,
-    /// What a restore would do. Releases up to 0.4.0 do not report it.
+    /// What a restore would do.
     #[serde(default)]
     pub restore: Option<RestoreEvidence>,
 }

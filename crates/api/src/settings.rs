@@ -21,7 +21,7 @@ pub struct Settings {
     pub node: u64,
     /// Ordered by name.
     pub settings: Vec<Setting>,
-    /// The members whose own values are unknown: they are unreachable, or run an older release.
+    /// The members whose own values are unknown, because they are unreachable.
     pub missing: Vec<u64>,
     /// The stored settings that this member does not know or cannot parse.
     pub ignored: Vec<String>,

@@ -24,24 +24,15 @@ impl Recipients {
             Fault::Config("backup.encrypt_to needs public age keys, which begin with age1".into())
         })?;
         // age rejects a mix of classic and post-quantum keys.
-        recipients.seal("", Vec::new(), false)?;
+        recipients.seal("", &[])?;
         Ok(recipients)
     }
 
     /// Returns an object's name and the bytes to store.
-    pub(crate) fn seal(
-        &self,
-        stem: &str,
-        plain: Vec<u8>,
-        compress: bool,
-    ) -> Result<(String, Vec<u8>), Fault> {
-        let mut content = plain;
-        let mut extension = String::new();
-        if compress {
-            content = zstd::bulk::compress(&content, zstd::DEFAULT_COMPRESSION_LEVEL)
-                .map_err(|why| Fault::unavailable(format!("cannot compress {stem}: {why}")))?;
-            extension.push_str(COMPRESSED);
-        }
+    pub(crate) fn seal(&self, stem: &str, plain: &[u8]) -> Result<(String, Vec<u8>), Fault> {
+        let mut content = zstd::bulk::compress(plain, zstd::DEFAULT_COMPRESSION_LEVEL)
+            .map_err(|why| Fault::unavailable(format!("cannot compress {stem}: {why}")))?;
+        let mut extension = String::from(COMPRESSED);
         if !self.0.is_empty() {
             content = self
                 .encrypt(&content)
@@ -149,15 +140,15 @@ impl fmt::Debug for Identities {
 mod tests {
     use super::*;
 
-    fn seal(plain: Vec<u8>) -> (String, Bytes) {
-        let (name, stored) = Recipients(Vec::new()).seal("log/1", plain, true).unwrap();
+    fn seal(plain: &[u8]) -> (String, Bytes) {
+        let (name, stored) = Recipients(Vec::new()).seal("log/1", plain).unwrap();
         (name, stored.into())
     }
 
     #[test]
     fn a_truncated_frame_is_corrupt() {
         let plain = b"value".repeat(1000);
-        let (name, stored) = seal(plain.clone());
+        let (name, stored) = seal(&plain);
         assert_eq!(Identities::NONE.open(&name, stored.clone()).unwrap(), plain);
         for len in 0..stored.len() {
             let opened = Identities::NONE.open(&name, stored.slice(..len));
@@ -167,7 +158,7 @@ mod tests {
 
     #[test]
     fn an_object_cannot_expand_beyond_the_limit() {
-        let (name, stored) = seal(vec![0; usize::try_from(OBJECT_MAX).unwrap() + 1]);
+        let (name, stored) = seal(&vec![0; usize::try_from(OBJECT_MAX).unwrap() + 1]);
         assert!(matches!(Identities::NONE.open(&name, stored), Err(Fault::Corrupt { .. })));
     }
 }

@@ -66,10 +66,7 @@ async fn follow<H: Host>(
         return if is_from_file { Err(unset) } else { Ok(()) };
     };
     archiver.state().current_at = Some(now.saturating_sub(status.lag_ms.unwrap_or(0)));
-    // Release 0.3.0 reports only the ranges.
-    let last_range =
-        status.ranges.last().map(|range| range.to_revision).filter(|_| !seen.has_records);
-    let Some(position) = status.uploaded_revision.or(last_range) else { return Ok(()) };
+    let Some(position) = status.uploaded_revision else { return Ok(()) };
     // Without a record, this node's own files may lack the recipients.
     let is_recorded = seen.record.is_some() && is_current(target, seen);
     if is_recorded && !url.starts_with(&target.url) {
@@ -77,7 +74,7 @@ async fn follow<H: Host>(
     }
     if is_recorded && permit.as_ref().is_none_or(|permit| permit.target != *target) {
         // `Job::Lookup` reports a failure.
-        let bucket = host.open(target, true).ok();
+        let bucket = host.open(target).ok();
         permit =
             bucket.map(|bucket| Permit { bucket, target: target.clone(), term: None, position });
     }
@@ -96,7 +93,7 @@ async fn look_for_manifest<H: Host>(
         Some(record.full.as_ref()?.name.clone())
     };
     let Some(name) = newest(seen) else { return Ok(()) };
-    let bucket = host.open(target, true)?;
+    let bucket = host.open(target)?;
     match bucket.get(&name).await {
         // The leader deals with a corrupt object.
         Ok(_) | Err(Fault::Corrupt { .. }) => Ok(()),
@@ -117,7 +114,7 @@ async fn look_for_log<H: Host>(host: &H, seen: &Observed, target: &Target) -> Re
     if seen.record.is_none() || !is_current(target, seen) {
         return Ok(());
     }
-    let bucket = host.open(target, true)?;
+    let bucket = host.open(target)?;
     let status = host.ask_leader().await.ok_or(Fault::Interrupted)?;
     let is_same = status.url.as_deref() == Some(bucket.url());
     let segment = status.newest_log_object.and_then(|name| Segment::parse(&name, 0));

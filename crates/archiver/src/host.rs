@@ -22,9 +22,6 @@ pub struct Observed {
     /// The number of voters in the cluster.
     pub voters: usize,
     pub is_voter: bool,
-    /// Whether the feature version has the record, claims and compression. Without them, 0.3.0 can
-    /// continue the archive.
-    pub has_records: bool,
     pub record: Option<Arc<Record>>,
     pub record_version: u64,
     pub configured: Arc<Configured>,
@@ -86,7 +83,7 @@ pub trait Host {
     async fn next_part(&self, backup: &mut Self::Backup) -> Result<Option<Vec<u8>>, Fault>;
 
     /// This cluster's archive at `target`. It sends no request.
-    fn open(&self, target: &Target, compresses: bool) -> Result<Self::Bucket, Fault>;
+    fn open(&self, target: &Target) -> Result<Self::Bucket, Fault>;
 }
 
 /// One cluster's archive.

@@ -244,7 +244,7 @@ pub(crate) mod tests {
         for index in [5, 15, 40] {
             let parts = vec![part_name(index)];
             let manifest = Manifest {
-                format: 1,
+                format: crate::layout::COMPACT_FORMAT,
                 index,
                 chain: 0,
                 time_ms: index,

@@ -20,9 +20,9 @@ pub const ENCRYPTED: &str = ".age";
 /// Precedes [`ENCRYPTED`] in a name.
 pub const COMPRESSED: &str = ".zst";
 const EXTENSIONS: [&str; 5] = ["", ".json", ENCRYPTED, COMPRESSED, ".zst.age"];
-/// The format of a manifest that 0.3.0 reads.
+/// The format of the manifests that 0.3.0 wrote. Their objects are not compressed.
 pub const PLAIN_FORMAT: u32 = 1;
-/// The objects are compressed. 0.3.0 would skip their names, so this makes it reject the archive.
+/// The objects are compressed.
 pub const COMPACT_FORMAT: u32 = 2;
 
 #[must_use]

@@ -158,7 +158,6 @@ pub(crate) struct Progress {
     /// The log up to this entry was uploaded or dropped.
     pub(crate) position: u64,
     pub(crate) wall_ms: u64,
-    pub(crate) has_records: bool,
 }
 
 /// Why a full backup is due, if it is.
@@ -174,12 +173,12 @@ pub(crate) fn full_reason(
     };
     let restorable = inventory.spans().last().map_or(0, |span| span.last);
     // Recording a full backup takes one entry, which must not make an idle cluster take the next.
-    let has_changed = progress.applied > manifest.index + u64::from(progress.has_records);
+    let has_changed = progress.applied > manifest.index + 1;
     let is_old = progress.wall_ms.abs_diff(manifest.time_ms) >= timing.full_interval;
     let reasons = [
         (record.requested_after.is_some(), "requested"),
         (recorded.recipients != record.target.recipients, "new recipients"),
-        (progress.has_records && manifest.format < COMPACT_FORMAT, "new format"),
+        (manifest.format < COMPACT_FORMAT, "new format"),
         (restorable < progress.position, "the log has a gap"),
         (is_old && has_changed, "scheduled"),
     ];
@@ -258,15 +257,18 @@ mod tests {
     #[test]
     fn a_full_backup_is_due_for_a_reason() {
         let inventory = example(&[], &[]);
-        let idle = Progress { applied: 40, position: 40, wall_ms: 1000, has_records: false };
+        let idle = Progress { applied: 40, position: 40, wall_ms: 1000 };
         let reason = |record: &Record, progress| {
             full_reason(&inventory, record, &Timing::example(), progress)
         };
         assert_eq!(reason(&record(), idle), None);
-        assert_eq!(reason(&record(), Progress { applied: 41, wall_ms: 50, ..idle }), None);
-        assert_eq!(reason(&record(), Progress { applied: 41, ..idle }), Some("scheduled"));
+        assert_eq!(reason(&record(), Progress { applied: 42, wall_ms: 50, ..idle }), None);
+        assert_eq!(reason(&record(), Progress { applied: 41, ..idle }), None);
+        assert_eq!(reason(&record(), Progress { applied: 42, ..idle }), Some("scheduled"));
         assert_eq!(reason(&record(), Progress { position: 51, ..idle }), Some("the log has a gap"));
-        assert_eq!(reason(&record(), Progress { has_records: true, ..idle }), Some("new format"));
+        let mut plain = inventory.clone();
+        plain.fulls.iter_mut().for_each(|it| it.manifest.format = crate::layout::PLAIN_FORMAT);
+        assert_eq!(full_reason(&plain, &record(), &Timing::example(), idle), Some("new format"));
         let mut encrypted = record();
         encrypted.target.recipients = "age1".into();
         assert_eq!(reason(&encrypted, idle), Some("new recipients"));

@@ -200,8 +200,7 @@ impl<B: Bucket> Archiver<B> {
         body.attempted_after = evidence.attempted_request;
         let permit = state.permit.as_ref().filter(|permit| permit.term == seen.leads);
         body.uploaded_revision = permit.map(|permit| permit.position);
-        // A full backup can overtake the log. That is no gap, and followers of release 0.3.0 drop
-        // their log up to the end of the last range.
+        // A full backup can overtake the log. That is no gap.
         let overtook = |from| body.uploaded_revision.is_some_and(|position| from > position);
         while body.ranges.len() > 1 && body.ranges.pop_if(|it| overtook(it.from_revision)).is_some()
         {

@@ -152,7 +152,6 @@ mod tests {
             applied: 1,
             voters: 3,
             is_voter: true,
-            has_records: true,
             record: None,
             record_version: 0,
             configured: Arc::new(configured),

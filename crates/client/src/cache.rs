@@ -41,7 +41,7 @@ impl Snapshot {
         self.revision
     }
 
-    /// The cluster that the revision belongs to. `None` with servers older than 0.5.0.
+    /// The cluster that the revision belongs to. `None` if the response did not name it.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
         self.cluster.as_ref()

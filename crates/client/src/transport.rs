@@ -116,8 +116,7 @@ impl Client {
         Self { timeout: None, ..self.without_deadline() }
     }
 
-    /// The cluster that has responded last. `None` before the first response, and with servers
-    /// older than 0.5.0.
+    /// The cluster that has responded last. `None` before the first response.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.clusters().current()

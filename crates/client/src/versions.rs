@@ -78,8 +78,8 @@ mod tests {
             })
         };
         let body = serde_json::json!({
-            "cluster_id": "", "node": 1, "term": 1, "leader": 1, "changing": false, "rules": rules,
-            "members": (1..).zip(known).map(member).collect::<Vec<_>>(),
+            "cluster_id": "", "node": 1, "told_by": 1, "term": 1, "leader": 1, "changing": false,
+            "rules": rules, "members": (1..).zip(known).map(member).collect::<Vec<_>>(),
         });
         serde_json::from_value(body).unwrap()
     }

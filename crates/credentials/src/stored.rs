@@ -4,7 +4,7 @@ use crate::auth::Hash;
 use crate::pki::{PrivateKey, Roster};
 use crate::tls::{is_signed_by, leaf};
 
-/// Precedes the checksum, which is the last field. Version 0.3.0 ignores it.
+/// Precedes the checksum, which is the last field.
 const CHECKSUM_FIELD: &str = ",\"checksum\":\"";
 
 /// The contents of `roster.json`.

@@ -90,7 +90,7 @@ struct StatusWithArchives<'a> {
     other_archives: Vec<ClusterArchive>,
 }
 
-/// Releases up to 0.4.0 cannot list them, so a failure is ignored.
+/// The status is useful without them, so a failure is ignored.
 async fn other_archives(client: &Client) -> Vec<ClusterArchive> {
     let all = client.archives().await.unwrap_or_default().archives;
     all.into_iter().filter(|it| it.relation != ArchiveRelation::Own).collect()

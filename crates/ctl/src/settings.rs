@@ -72,7 +72,7 @@ fn print(output: Output, listing: &client::Settings) -> Result<(), Failure> {
         ));
     }
     for id in &listing.missing {
-        show::aside(&format!("warning: node {id} is unreachable or runs an older release"));
+        show::aside(&format!("warning: node {id} is unreachable"));
     }
     for name in &listing.ignored {
         let name = show::text(name.as_bytes());

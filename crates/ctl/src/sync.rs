@@ -279,9 +279,8 @@ async fn follow(client: Client, prefix: Bytes, keys: Sender<Option<Cache>>) -> F
             }
         }
         sleep(RECONNECT).await;
-        // A stopped cache never recovers. One without a cluster ID, from servers older than 0.5.0, may
-        // miss that they were reinstalled.
-        cache.take_if(|it| it.has_stopped() || it.snapshot().cluster().is_none());
+        // A stopped cache never recovers.
+        cache.take_if(|it| it.has_stopped());
     }
 }
 

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use credentials::auth::{Accounts, JwtRules, SharedAuthStore};
-use state::{Table, View, rules};
+use credentials::auth::{Accounts, SharedAuthStore};
+use state::{Table, View};
 use store::{Published, StoreError};
 
 /// Copies [`Table::Accounts`] to the store that authenticates requests.
@@ -15,16 +15,15 @@ use store::{Published, StoreError};
 pub struct AccountsMirror {
     published: Published,
     access: SharedAuthStore,
-    /// The table's version and the rules in `access`.
-    version: Mutex<(u64, JwtRules)>,
+    /// The table's version in `access`.
+    version: Mutex<u64>,
     /// `access` has every change up to this index.
     checked: AtomicU64,
 }
 
 impl AccountsMirror {
     pub fn new(published: Published, access: SharedAuthStore) -> Self {
-        let version =
-            Mutex::new((access.current().accounts_version(), access.current().jwt_rules()));
+        let version = Mutex::new(access.current().accounts_version());
         let mirror = Self { published, access, version, checked: AtomicU64::new(0) };
         drop(mirror.refresh());
         mirror
@@ -60,14 +59,7 @@ impl AccountsMirror {
         if self.published.is_withheld() {
             return Ok(());
         }
-        let jwt_rules = if view.rules() >= rules::BOUND_ISSUER {
-            JwtRules::BoundIssuer
-        } else if view.rules() >= rules::ADDITIVE_GRANTS {
-            JwtRules::Additive
-        } else {
-            JwtRules::Exclusive
-        };
-        if (view.catalog_version(Table::Accounts)?, jwt_rules) != *version {
+        if view.catalog_version(Table::Accounts)? != *version {
             let table = view.catalog(Table::Accounts)?;
             let accounts = Accounts::decode(&table.rows).unwrap_or_else(|| {
                 telemetry::log!(
@@ -76,8 +68,8 @@ impl AccountsMirror {
                 );
                 Accounts { enabled: true, ..Accounts::default() }
             });
-            self.access.set_accounts(table.version, accounts, jwt_rules);
-            *version = (table.version, jwt_rules);
+            self.access.set_accounts(table.version, accounts);
+            *version = table.version;
         }
         self.checked.store(view.applied().0, Ordering::Release);
         Ok(())

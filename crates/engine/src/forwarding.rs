@@ -5,21 +5,16 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::retries::Attempt;
 use crate::write::{WriteError, WriteReceipt};
-use raft::types::Rules;
-use state::{Applied, rules};
+use state::Applied;
 
-/// Encodes the reply to a forwarded command, for a cluster with the `active` rules.
+/// Encodes the reply to a forwarded command.
 #[must_use]
-pub fn encode_reply(reply: &Attempt, active: Rules) -> Bytes {
+pub fn encode_reply(reply: &Attempt) -> Bytes {
     let mut out = BytesMut::new();
     match reply {
         Ok((applied, seen)) => {
-            if active >= rules::FORWARDED_STEPS {
-                out.put_u8(5);
-                out.put_u64_le(seen.steps);
-            } else {
-                out.put_u8(0);
-            }
+            out.put_u8(5);
+            out.put_u64_le(seen.steps);
             out.put_u64_le(seen.revision);
             out.put_u64_le(seen.time_ms);
             out.extend_from_slice(&applied.encode());
@@ -36,7 +31,7 @@ pub fn encode_reply(reply: &Attempt, active: Rules) -> Bytes {
             out.put_u64_le(*limit);
             out.put_u64_le(*actual);
         }
-        // Encoded as an unused quota of 0, for which version 0.1.0 also responds with 507.
+        // Encoded as an unused quota of 0.
         Err(WriteError::NoSpace) => {
             out.put_u8(3);
             out.put_bytes(0, 16);
@@ -49,8 +44,8 @@ pub fn encode_reply(reply: &Attempt, active: Rules) -> Bytes {
 /// `None` if the bytes are not a reply.
 pub fn decode_reply(mut bytes: Bytes) -> Option<Attempt> {
     Some(match bytes.try_get_u8().ok()? {
-        tag @ (0 | 5) => {
-            let steps = if tag == 5 { bytes.try_get_u64_le().ok()? } else { 0 };
+        5 => {
+            let steps = bytes.try_get_u64_le().ok()?;
             let (revision, time_ms) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
             Ok((Applied::decode(&bytes)?, WriteReceipt { revision, time_ms, steps }))
         }
@@ -73,25 +68,20 @@ mod tests {
     fn replies_keep_their_released_encoding() {
         let pair = |tag, a: u64, b: u64| [&[tag][..], &a.to_le_bytes(), &b.to_le_bytes()].concat();
         let applied = Applied::ConditionFailed { current: Some(4) };
-        let encoded = [pair(0, 5, 6), applied.encode().to_vec()].concat();
+        let encoded =
+            [pair(5, 7, 5), 6_u64.to_le_bytes().to_vec(), applied.encode().to_vec()].concat();
         for (reply, bytes) in [
-            (Ok((applied, WriteReceipt { revision: 5, time_ms: 6, steps: 0 })), encoded),
+            (Ok((applied, WriteReceipt { revision: 5, time_ms: 6, steps: 7 })), encoded),
             (Err(WriteError::NotLeader(None)), vec![1]),
             (Err(WriteError::Overloaded), vec![2]),
             (Err(WriteError::Full { limit: 9, actual: 10 }), pair(3, 9, 10)),
             (Err(WriteError::NoSpace), pair(3, 0, 0)),
             (Err(WriteError::Unknown("the leader could not confirm it")), vec![4]),
         ] {
-            assert_eq!(encode_reply(&reply, Rules(6)), bytes);
+            assert_eq!(encode_reply(&reply), bytes);
             assert_eq!(decode_reply(bytes.into()), Some(reply));
         }
-        assert_eq!(encode_reply(&Err(WriteError::Draining), Rules(6)), vec![1]);
+        assert_eq!(encode_reply(&Err(WriteError::Draining)), vec![1]);
         assert_eq!(decode_reply(Bytes::new()), None);
-    }
-
-    #[test]
-    fn a_reply_has_the_steps_of_a_rejected_command() {
-        let reply = Ok((Applied::TooLarge, WriteReceipt { revision: 5, time_ms: 6, steps: 7 }));
-        assert_eq!(decode_reply(encode_reply(&reply, rules::FORWARDED_STEPS)), Some(reply));
     }
 }

@@ -31,7 +31,7 @@ pub use self::core::duplicate::refuse_duplicate;
 pub use self::core::page_job::{PageJob, PagesFor};
 pub use self::core::progress::{Arrivals, Bottleneck, SlowLeader, Stalled, stall_limit_us};
 pub use self::core::sweep::HistoryLimits;
-pub use self::core::{Core, CoreOptions, StepTimer, peak_dirty_bytes};
+pub use self::core::{Core, CoreOptions, StepTimer, WAYS_TO_UPGRADE, peak_dirty_bytes};
 pub use accounts::AccountsMirror;
 pub use api::findings::Alarm;
 pub use archive_log::ArchiveLog;

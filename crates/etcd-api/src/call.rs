@@ -21,7 +21,7 @@ use service::admission::{ByteShare, Slice, limit_reached};
 use service::reads::{ReadOptions, Reader};
 use service::timings::Phase;
 use service::{ApiError, Releasing, RequestContext, WriteOptions, admission, rates, reads};
-use state::{Command, Cost, Meter, View};
+use state::{Cost, Meter, View};
 
 pub(super) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -292,10 +292,6 @@ pub(super) fn compacted(gone: u64) -> Option<u64> {
 
 /// The revision of the last compaction in etcd's terms, which is the oldest that can be read.
 pub(super) fn oldest(view: &View) -> Result<Option<u64>> {
-    if view.rules() < (Command::CompactBefore { revision: 0 }).rules() {
-        // These rules do not record which API has compacted.
-        return Ok(compacted(view.compact_revision()));
-    }
     Ok(Some(view.oldest_revision()?).filter(|oldest| *oldest > 0))
 }
 

@@ -71,9 +71,9 @@ impl Raft {
         }
     }
 
-    /// Switches off the rule for a leader with a stalled disk, or on again.
-    pub fn leave_stalls_to_driver(&mut self, does_judge: bool) {
-        self.driver_judges_stalls = does_judge;
+    /// Switches off the rule for a leader with a stalled disk.
+    pub fn leave_stalls_to_driver(&mut self) {
+        self.driver_judges_stalls = true;
     }
 
     /// Hands over leadership if this node's disk is stalled and those of the others are not.

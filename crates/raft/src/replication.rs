@@ -487,7 +487,7 @@ impl Raft {
         self.commit = self.commit.max(self.leader_commit.min(self.agreed));
     }
 
-    /// Synthesizes the `Acknowledged` message that a leader of version 0.1.0 never sends. Its
+    /// Synthesizes the `Acknowledged` message for the leaders in `tests/difftest`, which lack it. A
     /// heartbeat implies that this node acknowledged the commit index. If this node lacks that
     /// entry, the leader's term serves as an upper bound for its term.
     #[must_use]

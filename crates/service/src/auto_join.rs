@@ -4,13 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::operation::Operation;
-use super::writes::wait_for_rules;
 use super::{audit, catalog, cluster, members};
 use api::answers::ClusterBody;
 use replica::node::bootstrap::{Applicant, Denial};
 use replica::node::{MemberChange, MembershipError, NodeId};
+use state::Table;
 use state::auto_join::{ADMITTED, REMOVED, row_name};
-use state::{Table, rules};
 
 /// The leader's answer to an [`Applicant`].
 #[derive(Debug, Deserialize, Serialize)]
@@ -66,21 +65,15 @@ pub async fn admit(
     if only {
         check_known(operation, &ids).await?;
     }
-    let has_table =
-        handle.rules_for(rules::ADMISSIONS, operation.time_left()).await? == rules::ADMISSIONS;
-    // Members can be removed while an upgrade is held. No node joins automatically then.
-    if has_table || !only {
-        wait_for_rules(handle, rules::ADMISSIONS, operation.time_left()).await?;
-        catalog::update(handle, Table::Admissions, operation.time_left(), |rows| {
-            // A node that was admitted earlier may not have joined yet.
-            if only {
-                rows.values_mut().for_each(|row| *row = REMOVED);
-            }
-            rows.extend(ids.iter().map(|id| (row_name(*id), ADMITTED)));
-            Ok(())
-        })
-        .await?;
-    }
+    catalog::update(handle, Table::Admissions, operation.time_left(), |rows| {
+        // A node that was admitted earlier may not have joined yet.
+        if only {
+            rows.values_mut().for_each(|row| *row = REMOVED);
+        }
+        rows.extend(ids.iter().map(|id| (row_name(*id), ADMITTED)));
+        Ok(())
+    })
+    .await?;
     if only {
         return members::change(operation, MemberChange::Retain { ids }, false).await;
     }

@@ -16,7 +16,6 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::Operation;
 use super::reads::{ReadOptions, Reader};
-use super::writes::wait_for_rules;
 use super::{audit, catalog};
 use crate::log_late;
 use archive::Record;
@@ -24,7 +23,7 @@ use credentials::auth::{Permission, Verb};
 use replica::node::backup::{Backup, Description};
 use replica::node::{BackupUnavailable, Consistency, Handle};
 use replica::tasks;
-use state::{Table, rules};
+use state::Table;
 use store::Frozen;
 use store::db::snapshot::CHUNK_MAX;
 
@@ -151,7 +150,6 @@ pub async fn request_full(operation: &Operation<'_>) -> Result<u64, ApiError> {
     let context = operation.context;
     let handle = &context.handle;
     audit::describe(context, "backup", || "to the archive".into());
-    wait_for_rules(handle, rules::ARCHIVE_RECORD, operation.time_left()).await?;
     let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
     let after = operation.reader().view(context, options).await?.applied().0;
     if context.archiver.status().url.is_none() {

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::writes::wait_for_rules;
 use replica::node::{Consistency, Handle};
-use state::{Applied, Catalog, ClusterEvent, Command, ROW_NAME_MAX, Request, Table, rules};
+use state::{Applied, Catalog, ClusterEvent, Command, ROW_NAME_MAX, Request, Table};
 
 /// The size limit of a table, which is read into memory whole.
 const TABLE_BYTES: u64 = 8 << 20;
@@ -38,7 +37,6 @@ pub(crate) async fn update_with_event<T>(
 ) -> Result<T, ApiError> {
     let deadline = Instant::now() + timeout;
     let left = || deadline.saturating_duration_since(Instant::now());
-    wait_for_rules(handle, rules::CATALOG, timeout).await?;
     loop {
         let Catalog { version, rows } =
             handle.view(Consistency::Linearizable, left()).await?.catalog(table)?;

@@ -9,7 +9,7 @@ use super::error::ApiError;
 use super::outage::outage_hint;
 use super::peer_requests::{ClusterRequest, ask};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
-use replica::node::{Alarm, MemberStatus, RoleName, WaitsFor};
+use replica::node::{Alarm, MemberStatus, RoleName, Status, WAYS_TO_UPGRADE, WaitsFor};
 use state::{PREVIOUS_RULES, RULES};
 
 pub fn own_status(context: &RequestContext) -> StatusBody {
@@ -168,6 +168,12 @@ pub fn readiness(
         }
         return Ok(checks.map(|(_, name, _)| name).collect());
     };
+    if failed != Readiness::NotDraining
+        && let Some(why) = outdated(&status)
+    {
+        let needed = format!("this release needs {PREVIOUS_RULES}");
+        return Err(ApiError::NoCluster(format!("{why}, and {needed}: {WAYS_TO_UPGRADE}")));
+    }
     let errors = context.handle.peer_errors().into_iter();
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
     Err(match failed {
@@ -180,4 +186,22 @@ pub fn readiness(
         Readiness::CaughtUp => not_ready(format!("{name}: no{errors}")),
         Readiness::NotDraining | Readiness::Leader => not_ready(format!("{name}: no")),
     })
+}
+
+/// Names the members or the feature version that are too old for this node to serve.
+fn outdated(status: &Status) -> Option<String> {
+    if status.caught_up {
+        return None;
+    }
+    let members = status.members.iter().filter_map(|member| {
+        let known = member.knows_rules.filter(|known| *known < PREVIOUS_RULES.0)?;
+        Some(format!("node {} announces feature version {known}", member.id))
+    });
+    let members = members.collect::<Vec<_>>().join(", ");
+    if status.leader.is_none() {
+        return Some(members).filter(|it| !it.is_empty());
+    }
+    let is_current = status.commit_index > 0 && status.applied_index >= status.commit_index;
+    (is_current && status.rules < PREVIOUS_RULES.0)
+        .then(|| format!("the cluster has feature version {}", status.rules))
 }

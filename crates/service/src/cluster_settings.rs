@@ -13,7 +13,6 @@ use super::error::ApiError;
 use super::operation::Operation;
 use super::peer_requests::{OwnSettingsRequest, ask_others};
 use super::reads::{ReadOptions, Reader};
-use super::writes::wait_for_rules;
 use super::{audit, backup_probe, backups};
 use api::settings::{MemberSetting, Setting, SettingChanges, SettingSource, Settings};
 use credentials::auth::Permission;
@@ -21,7 +20,7 @@ use credentials::pki::Hosts;
 use replica::node::{Consistency, Handle, wall_ms};
 use settings::Backup;
 use settings::cluster::{EXTRA_HOSTS, Stored, decode, extra_hosts_in, has_secret, is_usable};
-use state::{ClusterEvent, EventKind, Table, View, rules};
+use state::{ClusterEvent, EventKind, Table, View};
 
 /// Replaces a value that contains a secret.
 pub(crate) const HIDDEN: &str = "(a secret)";
@@ -116,7 +115,6 @@ pub async fn store(
     text: &str,
     timeout: Duration,
 ) -> Result<(), ApiError> {
-    wait_for_rules(handle, rules::CLUSTER_SETTINGS, timeout).await?;
     update(handle, "", timeout, |rows| {
         rows.insert(name.to_owned().into(), text.to_owned().into());
         Ok(())
@@ -233,7 +231,6 @@ pub async fn change(
     let context = operation.context;
     let handle = &context.handle;
     audit::describe(context, "change", || "settings".into());
-    wait_for_rules(handle, rules::CLUSTER_SETTINGS, operation.time_left()).await?;
     let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
     let rows = operation.reader().view(context, options).await?.catalog(Table::Settings)?.rows;
     let checked = plan(operation, &rows, changes)?;

@@ -55,7 +55,7 @@ pub(crate) fn count(access: &RestoredAccess) -> String {
     }
 }
 
-/// Records an event as soon as the feature version has its kind. Every restored node tries, and the
+/// Records an event as soon as the cluster serves. Every restored node tries, and the
 /// cluster's ID in the row `guard` lets only the first one succeed.
 async fn record_once(
     context: &RequestContext,
@@ -73,11 +73,9 @@ async fn record_once(
         Ok(())
     };
     loop {
-        if handle.until(timeout, |view| view.rules() >= event.kind.rules()).await {
-            event.wall_ms = wall_ms();
-            if update(handle, timeout, change, event.clone()).await.is_ok() {
-                return;
-            }
+        event.wall_ms = wall_ms();
+        if update(handle, timeout, change, event.clone()).await.is_ok() {
+            return;
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -92,7 +90,7 @@ pub(crate) async fn record_conflicting_clusters(context: RequestContext) {
         // Reading the whole table is rarely necessary.
         let is_new = handle.local_view().is_ok_and(|view| {
             let row = view.catalog_row(Table::Events, RIVALS).unwrap_or_default();
-            view.rules() >= kind.rules() && ReportedClusters::decode(row).add(&clusters)
+            ReportedClusters::decode(row).add(&clusters)
         });
         if !is_new {
             continue;

@@ -104,9 +104,7 @@ impl KeyFetches {
                     fetch.report = None;
                     fetch.schedule.force();
                 }
-                due.extend(
-                    fetch.schedule.begin(access.jwt_rules(), self.now_ms()).then(|| name.clone()),
-                );
+                due.extend(fetch.schedule.begin(self.now_ms()).then(|| name.clone()));
             }
             false
         });

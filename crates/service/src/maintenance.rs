@@ -11,7 +11,7 @@ use super::writes::{Committed, WriteOptions, propose, typed};
 use api::answers::ClusterBody;
 use replica::node::{DefragError, DefragRequestError, Defragmented, NodeId, ScrubError, Scrubbed};
 use replica::tasks;
-use state::{Applied, Command, PREVIOUS_RULES, RULES, View, rules};
+use state::{Applied, Command, PREVIOUS_RULES, RULES, View};
 use telemetry::logs::Filter;
 
 /// Drops the changes up to and including `revision`. The state at that revision stays readable.
@@ -30,11 +30,7 @@ pub async fn compact_history_before(
     options: WriteOptions,
     revision: u64,
 ) -> Result<Committed<()>, ApiError> {
-    let mut command = Command::CompactBefore { revision };
-    if context.handle.rules_for(command.rules(), options.timeout).await? < command.rules() {
-        command = Command::Compact { revision: revision.saturating_sub(1) };
-    }
-    let committed = propose(context, options, command).await?;
+    let committed = propose(context, options, Command::CompactBefore { revision }).await?;
     typed!(committed, Applied::Swept { .. } => ())
 }
 
@@ -48,11 +44,7 @@ pub async fn until_compacted(
 ) -> bool {
     let last = revision.saturating_sub(1);
     let is_done = |view: &View| {
-        let is_applied = if view.rules() < rules::HIGH_WATER_MARKS {
-            view.compact_revision() >= last
-        } else {
-            view.oldest_revision().is_ok_and(|oldest| oldest.max(1) >= revision)
-        };
+        let is_applied = view.oldest_revision().is_ok_and(|oldest| oldest.max(1) >= revision);
         is_applied && (!physical || view.is_swept(last).unwrap_or(false))
     };
     context.handle.until(timeout, is_done).await

@@ -47,13 +47,7 @@ pub async fn wait(context: RequestContext) {
 async fn confirmation(context: &RequestContext, id: u64) -> Option<u64> {
     let path = format!("/v1/raft/reach?from={id}&to={}", context.handle.id());
     let response = context.handle.relay(NodeId(id), "GET", &path, Bytes::new(), 2 * TIMEOUT).await;
-    match response.ok()?.status {
-        204 => Some(id),
-        // Releases before 0.5.0 lack the route, and can never confirm. But an outdated address may
-        // lead to another server, so the member must identify itself.
-        404 => ask_within(context, id, &StatusRequest, TIMEOUT).await.ok().map(|_| id),
-        _ => None,
-    }
+    (response.ok()?.status == 204).then_some(id)
 }
 
 /// Confirms that this node is `from`, and that it reaches the member `to`.

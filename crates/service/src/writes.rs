@@ -14,7 +14,7 @@ use super::timings::Phase;
 use super::{admission, audit, lease_access, reads};
 use raft::types::Rules;
 use replica::node::{Handle, WriteError, WriteReceipt};
-use state::{Applied, Command, Fence, Idempotency, Request};
+use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
 
 /// What a write has beside its command.
 #[derive(Debug)]
@@ -150,12 +150,9 @@ async fn replicate(
 }
 
 /// Waits for `rules`, which a cluster activates shortly after its last member supports them.
-pub(super) async fn wait_for_rules(
-    handle: &Handle,
-    rules: Rules,
-    timeout: Duration,
-) -> Result<(), ApiError> {
-    if rules == Rules::FIRST {
+async fn wait_for_rules(handle: &Handle, rules: Rules, timeout: Duration) -> Result<(), ApiError> {
+    // `Handle` waits for these.
+    if rules <= PREVIOUS_RULES {
         return Ok(());
     }
     let deadline = Instant::now() + timeout;
@@ -167,7 +164,7 @@ pub(super) async fn wait_for_rules(
     }
     let status = handle.status();
     status.leader.ok_or(WriteError::NoLeader)?;
-    let remedy = if status.upgrade_held && status.rules > Rules::FIRST.0 {
+    let remedy = if status.upgrade_held {
         "the upgrade is held until `mmapctl cluster upgrade --finalize`"
     } else {
         "upgrade and start all members first"

@@ -7,6 +7,8 @@
 //!    in the table below.
 //! 2. Add a constant for the feature, and compare `state.rules` with it where the rule is applied.
 //!    Leave the old branch as it is.
+//! 3. Outside this crate, delete each comparison with [`PREVIOUS_RULES`] or older, except in the offline
+//!    restore. A node serves nothing under older rules.
 //!
 //! The cluster switches to the new version once all members know it (`engine/src/core/rules.rs`).
 //!
@@ -33,16 +35,14 @@ use store::DbState;
 /// The newest rules that this binary knows.
 pub const RULES: Rules = Rules(12);
 
-/// The newest rules of the last release that lacks [`RULES`]. A node that holds an upgrade announces at
-/// most these.
+/// The newest rules of the last release that lacks [`RULES`]. A node serves nothing under older
+/// ones, and announces these while it holds an upgrade.
 pub const PREVIOUS_RULES: Rules = Rules(11);
 
 /// The [`fingerprint`] covers the state outside the trees.
 pub const FULL_FINGERPRINT: Rules = Rules(2);
 /// Large deletions span several entries, and large replaced values move to the history.
 pub const DEFERRED_DELETIONS: Rules = Rules(3);
-/// Requests carry the wall-clock time and the caller's owner.
-pub const TIME_AND_OWNER: Rules = Rules(3);
 /// Lock claims have a timestamp.
 pub const LOCK_TIMESTAMPS: Rules = Rules(4);
 /// The commands that etcd's API needs: extended transactions, history compaction and alarms.
@@ -64,40 +64,22 @@ pub const SPARSE_JUMPS: Rules = Rules(6);
 pub const RENEWAL_CREDIT: Rules = Rules(6);
 /// Requests carry [`crate::Request::effective_owner`].
 pub const EFFECTIVE_OWNER: Rules = Rules(7);
-/// A CA rotation also replaces the members' keys. Older nodes would not accept the new ones.
-pub const MEMBER_KEY_ROTATION: Rules = Rules(7);
-/// A token's credential can be a client certificate. Older nodes would reject its handshake.
-pub const TOKEN_CERTIFICATES: Rules = Rules(7);
 /// The table [`crate::Table::Settings`].
 pub const CLUSTER_SETTINGS: Rules = Rules(7);
 /// The table [`crate::Table::Archive`], and the claims in an archive.
 pub const ARCHIVE_RECORD: Rules = Rules(7);
 /// The table [`crate::Table::Admissions`].
 pub const ADMISSIONS: Rules = Rules(7);
-/// The accounts record which secret files they have applied.
-pub const ACCOUNT_SEEDS: Rules = Rules(7);
 /// Backups omit the history, so no outcome depends on it (`backup.rs`). The archive is compressed.
 pub const COMPACT_BACKUPS: Rules = Rules(7);
 /// Requests carry [`crate::Request::caller`], and the history records it.
 pub const CALLER_NAMES: Rules = Rules(7);
 /// Requests carry [`crate::Request::allowance`].
 pub const ALLOWANCES: Rules = Rules(7);
-/// The reply to a forwarded command has the steps that the command took.
-pub const FORWARDED_STEPS: Rules = Rules(7);
 /// A renewal has no credit, and never moves an expiry back.
 pub const EXACT_RENEWALS: Rules = Rules(7);
-/// The data directory of `mmapd etcd` has a file named `member`, which 0.3.0 takes for etcd's data.
-pub const MEMBER_FILE: Rules = Rules(7);
 /// The table [`crate::Table::Events`], and the events in log entries.
 pub const EVENTS: Rules = Rules(8);
-/// The accounts record that clients must authenticate, whatever a node's settings say.
-pub const STORED_REQUIREMENT: Rules = Rules(8);
-/// A token's previous secrets can stay valid. Older nodes would reject them.
-pub const TOKEN_ROTATION: Rules = Rules(8);
-/// The accounts have JWT issuers and bindings.
-pub const JWT_LOGIN: Rules = Rules(8);
-/// All members identify their TLS connections with an ALPN name.
-pub const NODE_ALPN: Rules = Rules(8);
 /// The events [`crate::EventKind::SecondCluster`] and [`crate::EventKind::AccessRestored`].
 pub const RECOVERY_INCIDENTS: Rules = Rules(9);
 /// A restore passes on what a recovery does. Older data may be restored by different releases, which
@@ -106,18 +88,8 @@ pub const RESTORE_INHERITS: Rules = Rules(9);
 /// The event [`crate::EventKind::AccountsChanged`].
 pub const ACCOUNT_EVENTS: Rules = Rules(9);
 /// A JWT has the roles of all bindings that it matches, and issuers may share an `iss`. Older nodes
-/// would reject such tokens, and drop the new fields when they rewrite a row.
-pub const ADDITIVE_GRANTS: Rules = Rules(9);
 /// A retry finds its outcome even if the caller has become an operator since the first attempt.
 pub const OPERATOR_RETRIES: Rules = Rules(9);
-/// The roster stores endorsements of the members' keys. Older nodes would drop them when they rewrite it.
-pub const ENDORSEMENTS: Rules = Rules(10);
-/// A JWT passes over issuers that have no binding for it. Older nodes would reject such a token.
-pub const BOUND_ISSUER: Rules = Rules(10);
-/// Members exchange progress reports and pings. Older nodes would reject those packets.
-pub const PROGRESS_REPORTS: Rules = Rules(11);
-/// A listing's cursor has the length of its prefix. Older nodes would reject such a cursor.
-pub const CURSOR_PREFIX: Rules = Rules(11);
 /// The state records where its own revisions begin, so a watch of one key can resume beyond the history.
 pub const QUIET_WATCHES: Rules = Rules(11);
 /// Transactions can have [`crate::Op::Increment`].

@@ -7,7 +7,8 @@ use std::path::Path;
 use crate::db::meta::Meta;
 use crate::disk::map::PAGE;
 use crate::log::is_log_file;
-use crate::{Identity, StoreError};
+use crate::{DbState, Identity, StoreError};
+use raft::types::Rules;
 
 /// Offset, magic bytes and description of each foreign database format.
 const SIGNATURES: [(u64, &[u8], &str); 3] = [
@@ -18,16 +19,28 @@ const SIGNATURES: [(u64, &[u8], &str); 3] = [
 /// The magic bytes and offsets of mmapd's two meta pages.
 const OWN: (&[u8], [u64; 2]) = (b"mmapd-db", [0, 16 * PAGE as u64]);
 
-/// Whose database this is, if that can be read. It takes no lock, so a node may be running.
+/// What a database says about itself.
+#[derive(Clone, Debug)]
+pub struct Peeked {
+    /// Whose it is.
+    pub identity: Identity,
+    /// The state of its last checkpoint.
+    pub state: DbState,
+    /// The newest rules that it or its log may use.
+    pub promised: Rules,
+}
+
+/// `None` if no meta page can be read. It takes no lock, so a node may be running.
 #[must_use]
-pub fn peek_identity(db: &Path) -> Option<Identity> {
+pub fn peek_database(db: &Path) -> Option<Peeked> {
     let file = db.is_file().then(|| File::open(db).ok())??;
     let metas = OWN.1.iter().filter_map(|offset| {
         let mut page = vec![0; PAGE];
         file.read_exact_at(&mut page, *offset).ok()?;
-        Meta::decode(&page)
+        Meta::decode(&page).zip(Meta::promised(&page))
     });
-    metas.max_by_key(|meta| meta.seq).map(|meta| meta.identity)
+    let (Meta { identity, state, .. }, promised) = metas.max_by_key(|(meta, _)| meta.seq)?;
+    Some(Peeked { identity, promised: promised.max(state.rules), state })
 }
 
 /// Rejects paths that contain another program's files. This only reads, so call it before creating

@@ -47,7 +47,7 @@ pub use disk::resident::{ResidentBytes, major_faults};
 pub use disk::threads::KernelThread;
 pub use disk::throttle::{Throttle, Unthrottled};
 pub use error::{StoreError, is_no_space, unless_full};
-pub use foreign_files::{peek_identity, refuse_foreign_files};
+pub use foreign_files::{Peeked, peek_database, refuse_foreign_files};
 pub use identity::Identity;
 pub use inspect::scrub::{Finding, Scrub, ScrubProgress};
 pub use log::hard_state::{NotedMembers, PendingInstall};

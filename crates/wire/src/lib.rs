@@ -96,7 +96,7 @@ pub struct Packet {
     /// The newest rules that the sender's binary supports.
     pub rules: Rules,
     pub content: Content,
-    /// The sender's clocks, in a heartbeat. Version 0.1.0 sends none.
+    /// The sender's clocks, in a heartbeat.
     pub clocks: Option<Clocks>,
     /// Boxed, because most packets have none.
     pub report: Option<Box<Report>>,
@@ -139,8 +139,7 @@ pub enum Maintenance {
     NotAMember,
     /// The sender can be reached at the address that this stream announced.
     Here,
-    /// An operator has finalized the upgrade that the receiver is holding back. Never sent to 0.2.0
-    /// or older.
+    /// An operator has finalized the upgrade that the receiver is holding back.
     Finalize,
     /// The receiver has announced older rules than the current ones of the cluster.
     Outdated {
@@ -154,7 +153,7 @@ pub enum Maintenance {
         /// The last entry that the sender knows to be committed.
         last: Index,
     },
-    /// A follower measures its round trip (feature version 11).
+    /// A follower measures its round trip.
     Ping {
         /// The sender's monotonic time, in microseconds.
         sent_us: u64,
@@ -181,8 +180,7 @@ pub fn encode(us: Address, envelope: &Envelope, frames: usize, needs: Rules) -> 
     finish(us, (from, to, term), (kind, needs), frames, out)
 }
 
-/// Like [`encode`], for a heartbeat that also carries the clocks of the leader. The receiver must not
-/// run version 0.1.0, and needs feature version 11 for a report.
+/// Like [`encode`], for a heartbeat that also carries the clocks of the leader.
 #[must_use]
 pub fn encode_heartbeat(
     us: Address,
@@ -201,7 +199,7 @@ pub fn encode_heartbeat(
     finish(us, (from, to, term), (kind, Rules::FIRST), 0, out)
 }
 
-/// Like [`encode`], for a heartbeat reply with a report. The receiver needs feature version 11.
+/// Like [`encode`], for a heartbeat reply with a report.
 #[must_use]
 pub fn encode_heartbeat_reply(us: Address, reply: &Envelope, report: &Report) -> Vec<u8> {
     let mut out = vec![0; HEADER];

@@ -1,4 +1,4 @@
-//! What a node reports about its work, in heartbeats and their replies (feature version 11).
+//! What a node reports about its work, in heartbeats and their replies.
 
 use raft::types::{Index, Term};
 

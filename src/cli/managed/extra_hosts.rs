@@ -7,8 +7,8 @@ use crate::server::managed::{conflict, failure, files};
 use credentials::pki::Hosts;
 use replica::node::{Consistency, Handle};
 use service::cluster_settings::{store, stored_extra_hosts};
+use settings::TlsFiles;
 use settings::cluster::{EXTRA_HOSTS, EXTRA_HOSTS_MAX, parse_extra_host};
-use settings::{Config, TlsFiles};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ExtraHostArgs {
@@ -25,17 +25,9 @@ impl ExtraHostArgs {
     }
 
     /// Fails if the new cluster could not store the hosts.
-    pub(super) fn check(&self, config: &Config) -> Result<(), Fatal> {
+    pub(super) fn check(&self) -> Result<(), Fatal> {
         if self.extra_host.len() > EXTRA_HOSTS_MAX {
             return Err(conflict(format!("--extra-host: use at most {EXTRA_HOSTS_MAX} hosts")));
-        }
-        // Existing data may be held at a feature version without cluster settings.
-        if config.cluster.hold_upgrade && config.storage.db.exists() && !self.extra_host.is_empty()
-        {
-            return Err(conflict(
-                "--extra-host cannot be stored with cluster.hold_upgrade; set tls.extra_hosts in \
-                 each node's config file instead",
-            ));
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
         return setup.resume(existing).inspect(|_| explain_restart(&setup));
     }
     let mut config = setup.preflight()?;
-    args.extra_hosts.check(&config)?;
+    args.extra_hosts.check()?;
     refuse_member(&setup, &config)?;
     setup.rollback().add_store(&config.storage);
     let path = args.admin_token_file.as_deref();

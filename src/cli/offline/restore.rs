@@ -21,7 +21,6 @@ use replica::node::offline::restore::{
 use replica::node::{lock, peek};
 use settings::etcd::{DataDir, InitialCluster, unquoted};
 use settings::{Config, Flag, FlagKind};
-use state::rules::MEMBER_FILE;
 
 /// Restores a backup, as from GET /v1/backup, into a new store. The node belongs to a new cluster:
 /// restore the same file on each of its machines, and they bootstrap together when they first
@@ -116,7 +115,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     };
     rollback.cancel();
     // The node also creates the file when it starts.
-    if let Some(DataDir { dir, .. }) = data_dir.filter(|_| done.rules >= MEMBER_FILE)
+    if let Some(DataDir { dir, .. }) = data_dir
         && let Err(error) = keep_etcd_out(&dir)
     {
         print_warnings(&[format!("cannot create {}/member: {error}", dir.display())]);

@@ -52,8 +52,6 @@ pub async fn serve(
     acceptor.report_to(context.connections.clone());
     acceptor.pacer = context.pacer.clone();
     acceptor.availability = handle.availability();
-    let node = handle.clone();
-    acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
     let background = {
         // Background tasks may run a step of the core, which must not block the accept loop.
         let _runtime = runtimes.map(|it| it.nodes.enter());

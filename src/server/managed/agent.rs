@@ -23,7 +23,7 @@ use replica::node::{Consistency, Handle, NodeId, wall_ms};
 use service::cluster_settings::stored_extra_hosts;
 use service::enrollment::{PeerCredentials, cluster_members, read_records, update_records};
 use settings::{Config, TlsFiles};
-use state::{Table, rules};
+use state::Table;
 use store::disk::{Disk, LinuxDisk, parent};
 use telemetry::metrics;
 
@@ -189,7 +189,7 @@ impl<'a> Agent<'a> {
                 self.state.adopt_offered(*roster);
             }
             AgentStep::SaveCaKeys(keys) => self.save_ca_keys(keys)?,
-            AgentStep::CreateCa { replaces_keys } => self.create_ca(replaces_keys)?,
+            AgentStep::CreateCa => self.create_ca()?,
             AgentStep::SaveNextKey => self.save_next_key()?,
             AgentStep::Update(change) => self.update(&change).await?,
         }
@@ -228,8 +228,6 @@ impl<'a> Agent<'a> {
         let current = CurrentState {
             members: cluster_members(&view),
             extra_hosts: stored_extra_hosts(&view).map_err(failure)?,
-            can_replace_keys: view.rules() >= rules::MEMBER_KEY_ROTATION,
-            can_endorse: view.rules() >= rules::ENDORSEMENTS,
         };
         self.state.read_current(roster, current);
         Ok(())
@@ -376,12 +374,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    fn create_ca(&mut self, replaces_keys: bool) -> Result<(), Fatal> {
-        if !replaces_keys {
-            tracing::warn!(
-                "this CA rotation keeps the nodes' keys; rotate again after the upgrade"
-            );
-        }
+    fn create_ca(&mut self) -> Result<(), Fatal> {
         let own = &self.state.credentials;
         let signer = key_of(&own.ca_keys, &own.roster.ca);
         let (next, key) = Authority::generate(signer.as_ref().map(|key| (&own.roster.ca, key)))?;

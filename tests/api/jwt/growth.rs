@@ -1,11 +1,11 @@
-//! Adds random issuers and bindings, with upgrades in between. Each token has exactly the roles of its
+//! Adds random issuers and bindings. Each token has exactly the roles of its
 //! bindings, and loses nothing unless an older issuer gets a binding for it.
 
 use std::collections::BTreeSet;
 
 use credentials::auth::jwt::{Jwt, parse_keys};
 use credentials::auth::{
-    Accounts, AuthStore, Binding, Caller, Issuer, JwtRules, Right, SharedAuthStore, Verb,
+    Accounts, AuthStore, Binding, Caller, Issuer, Right, SharedAuthStore, Verb,
 };
 use serde_json::{Value, json};
 use state::KeyRange;
@@ -75,8 +75,8 @@ struct Model {
 }
 
 impl Model {
-    /// A binding's owner, role and key are named after it. Feature version 8 rejects some additions.
-    fn add(&mut self, rng: &mut Rng, rules: JwtRules) {
+    /// A binding's owner, role and key are named after it.
+    fn add(&mut self, rng: &mut Rng) {
         let (name, mut accounts) = (rng.draw().to_string(), self.accounts.clone());
         if self.issuers.is_empty() || rng.below(4) == 0 {
             let signer = pick(rng, &SIGNERS[..2]);
@@ -86,9 +86,7 @@ impl Model {
                 keys: parse_keys(&key_set(&[signer])).expect("valid keys"),
                 ..Issuer::default()
             };
-            if accounts.set_issuer(&name, issuer, rules).is_err() {
-                return assert_eq!(rules, JwtRules::Exclusive);
-            }
+            accounts.set_issuer(&name, issuer).expect("a valid issuer");
             self.issuers.push((name, signer));
         } else {
             let right = Right { verbs: vec![Verb::Read], range: KeyRange::key(name.as_bytes()) };
@@ -102,38 +100,32 @@ impl Model {
                 owner: name.clone(),
                 ..Binding::default()
             };
-            if accounts.set_binding(&name, binding, rules).is_err() {
-                return assert_eq!(rules, JwtRules::Exclusive);
-            }
+            accounts.set_binding(&name, binding).expect("a valid binding");
         }
         // Replacing rows, as `auth apply` does, must not change their order.
         for (name, issuer) in accounts.issuers.clone() {
-            accounts
-                .set_issuer(&name, Issuer { sequence: None, ..issuer }, rules)
-                .expect("valid rows");
+            accounts.set_issuer(&name, Issuer { sequence: None, ..issuer }).expect("valid rows");
         }
         for (name, binding) in accounts.bindings.clone() {
-            accounts
-                .set_binding(&name, Binding { sequence: None, ..binding }, rules)
-                .expect("valid rows");
+            accounts.set_binding(&name, Binding { sequence: None, ..binding }).expect("valid rows");
         }
         self.accounts = Accounts::decode(&accounts.encode::<Vec<u8>>()).expect("valid rows");
     }
 
-    /// The holder's issuer and its roles there.
-    fn grant_of(&self, holder: &Holder, rules: JwtRules) -> Option<(String, BTreeSet<String>)> {
+    /// The issuers that verify the holder's token, oldest first, with its roles there.
+    fn grants_of(&self, holder: &Holder) -> Vec<(String, BTreeSet<String>)> {
         let verifying = self.issuers.iter().filter(|(name, signer)| {
             let Issuer { iss, audience, .. } = &self.accounts.issuers[name];
             *signer == holder.signer && holder.has("/iss", iss) && holder.has("/aud", audience)
         });
-        let mut grants = verifying.map(|(name, _)| {
+        let grants = verifying.map(|(name, _)| {
             let matching = self.accounts.bindings.values().filter(|it| {
                 *name == it.issuer
                     && it.claims.iter().all(|(pointer, value)| holder.has(pointer, value))
             });
             (name.clone(), matching.flat_map(|it| it.roles.clone()).collect::<BTreeSet<_>>())
         });
-        grants.find(|(_, roles)| rules < JwtRules::BoundIssuer || !roles.is_empty())
+        grants.collect()
     }
 }
 
@@ -143,32 +135,26 @@ fn new_bindings_and_issuers_take_nothing_away() {
     for seed in 0..60 {
         let (mut rng, mut model) = (Rng::new(seed), Model::default());
         let mut holders: Vec<_> = (0..8).map(|_| Holder::random(&mut rng)).collect();
-        let (shared, upgrade_at) = (SharedAuthStore::new(AuthStore::required()), rng.below(10));
+        let shared = SharedAuthStore::new(AuthStore::required());
         for step in 0..20_u64 {
-            let rules = match step.checked_sub(upgrade_at) {
-                None => JwtRules::Exclusive,
-                Some(..6) => JwtRules::Additive,
-                Some(_) => JwtRules::BoundIssuer,
-            };
-            model.add(&mut rng, rules);
-            shared.set_accounts(step, model.accounts.clone(), rules);
+            model.add(&mut rng);
+            shared.set_accounts(step, model.accounts.clone());
             let store = shared.current();
             for holder in &mut holders {
                 let caller = store.verify_jwt(&holder.jwt, 0).ok();
                 let access = Access::of(&store, &caller.clone().unwrap_or_default());
-                let (issuer, roles) = model.grant_of(holder, rules).unwrap_or_default();
-                if rules >= JwtRules::Additive {
-                    assert_eq!(access.roles, roles, "seed {seed}");
-                    if let Some((stream, earlier)) = &holder.earlier {
-                        assert_eq!(Access::of(&store, stream), access, "seed {seed}");
-                        if holder.has_oldest_issuer {
-                            assert_eq!(access.owner, earlier.owner, "seed {seed}");
-                            assert!(access.roles.is_superset(&earlier.roles), "seed {seed}");
-                        }
+                let grants = model.grants_of(holder);
+                let bound = grants.iter().find(|(_, roles)| !roles.is_empty());
+                let (issuer, roles) = bound.cloned().unwrap_or_default();
+                assert_eq!(access.roles, roles, "seed {seed}");
+                if let Some((stream, earlier)) = &holder.earlier {
+                    assert_eq!(Access::of(&store, stream), access, "seed {seed}");
+                    if holder.has_oldest_issuer {
+                        assert_eq!(access.owner, earlier.owner, "seed {seed}");
+                        assert!(access.roles.is_superset(&earlier.roles), "seed {seed}");
                     }
                 }
-                let oldest = model.grant_of(holder, JwtRules::Additive);
-                holder.has_oldest_issuer = oldest.is_some_and(|(name, _)| name == issuer);
+                holder.has_oldest_issuer = grants.first().is_some_and(|(name, _)| *name == issuer);
                 passed_over += usize::from(caller.is_some() && !holder.has_oldest_issuer);
                 combined += usize::from(access.roles.len() > 1);
                 holder.earlier = caller.map(|it| (it, access));

@@ -168,16 +168,3 @@ fn history_and_diff_show_who_changed_a_prefix() {
     }
     assert_eq!(ctl.fails(&["--token=ann", "history", "--prefix"]).0, USAGE);
 }
-
-#[test]
-fn a_held_upgrade_records_no_caller() {
-    let mut cluster = crate::upgrade::held_at_version_6(1);
-    set_tokens(&mut cluster.nodes[0], &["admin"]);
-    cluster.start_all();
-    let node = &cluster.nodes[0];
-    ok(node, "admin", "PUT /v1/keys/held", json!(1));
-    Ctl::of(&cluster).says(&["--token=admin", "cluster", "upgrade", "--finalize"]);
-    ok(node, "admin", "PUT /v1/keys/finalized", json!(1));
-    assert_eq!(last(node, "admin", "held"), json!(["request", null]));
-    assert_eq!(last(node, "admin", "finalized"), json!(["request", "admin"]));
-}

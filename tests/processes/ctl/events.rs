@@ -9,7 +9,7 @@ use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, NOT_FOUND, USAGE};
 use crate::accounts::{ask, begin, ok, set_tokens};
 use crate::archive::{Fixture, has, run};
-use crate::upgrade::{held_at_version_6, restore_version_6};
+use crate::support::released::restore_version;
 
 const ACKNOWLEDGE: &str = "POST /v1/cluster/events/acknowledge";
 const CONFIG: [&str; 4] = ["--config", "node.toml", "--config", "../tuning.toml"];
@@ -112,18 +112,9 @@ fn restore_on_three_nodes_is_one_incident_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_feature_version_without_events_records_none() {
-    let mut cluster = held_at_version_6(1);
-    cluster.start_all();
-    let node = &cluster.nodes[0];
-    ok(node, "admin", ACKNOWLEDGE, json!({}));
-    assert_eq!(events(node), [""; 0]);
-}
-
-#[test]
 fn restore_of_an_older_feature_version_is_reported() {
     let mut cluster = Cluster::new(1, "");
-    restore_version_6(&cluster.nodes[0].dir, &CONFIG);
+    restore_version(6, &cluster.nodes[0].dir, &CONFIG);
     cluster.start_all();
     let node = &cluster.nodes[0];
     wait_for_newest_rules(node.addr, "");

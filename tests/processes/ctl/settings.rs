@@ -167,18 +167,6 @@ fn invalid_and_unauthorized_changes_store_nothing_and_reveal_no_secret() {
 }
 
 #[test]
-fn a_held_upgrade_stores_no_setting() {
-    let mut cluster = crate::upgrade::held_at_version_6(1);
-    cluster.start_all();
-    let ctl = Ctl::of(&cluster);
-    let (_, error) = ctl.fails(&["settings", "set", "storage.history=5"]);
-    assert!(error.contains("cluster upgrade --finalize"), "{error}");
-    assert!(!ctl.says(&["settings", "list"]).contains("cluster"));
-    ctl.says(&["cluster", "upgrade", "--finalize"]);
-    assert!(ctl.says(&["settings", "set", "storage.history=5"]).contains("cluster"));
-}
-
-#[test]
 fn a_reload_names_each_changed_setting_that_needs_a_restart() {
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];

@@ -144,20 +144,6 @@ fn a_rotation_ends_once_its_dead_member_is_replaced_or_removed() {
 }
 
 #[test]
-fn a_held_upgrade_rotates_the_ca_and_keeps_the_node_keys() {
-    let mut site = Site::new();
-    crate::upgrade::restore_version_6(&site.path("0"), &[]);
-    site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
-    site = site.bootstrap(1, "--config ../hold.toml");
-    let old_keys = node_keys(&site);
-    let old_ca_key = site.ca_key(0);
-    site.ok("mmapctl ca rotate");
-    assert_ne!(site.ca_key(0), old_ca_key);
-    assert_eq!(node_keys(&site), old_keys);
-    assert!(site.output(0).contains("keeps the nodes' keys"));
-}
-
-#[test]
 fn the_ca_is_rotated_under_load() {
     let site = Site::new().bootstrap(3, "");
     site.wait_for_voters(&[1, 2, 3]);

@@ -249,13 +249,9 @@ fn the_rest_api_certifies_a_public_key_and_accepts_retries() {
 #[test]
 fn a_failed_command_leaves_neither_a_token_nor_files() {
     default_timeouts();
-    let mut site = Site::new();
-    crate::upgrade::restore_version_6(&site.path("0"), &[]);
-    site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
-    site = site.bootstrap(1, "--config ../hold.toml");
+    let site = Site::new().bootstrap(1, "");
     let create = "mmapctl token create app --cert-dir";
-    site.fails(&format!("{create} new/app"), "needs feature version 7");
-    site.ok("mmapctl cluster upgrade --finalize; mkdir used; echo mine >used/cert.pem");
+    site.ok("mkdir used; echo mine >used/cert.pem");
     site.fails(&format!("{create} used"), "used/cert.pem already exists");
     site.fails(&format!("{create} used/cert.pem/app"), "cannot write to");
     site.fails(&format!("{create} /proc"), "cannot write to");

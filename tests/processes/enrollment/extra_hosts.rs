@@ -66,19 +66,6 @@ fn extra_hosts_reach_all_certificates_and_survive_a_lost_database_and_a_restore(
 }
 
 #[test]
-fn during_a_held_upgrade_the_config_files_supply_the_extra_hosts() {
-    let mut site = Site::new();
-    crate::upgrade::restore_version_6(&site.path("0"), &[]);
-    site.ok(r#"printf '[cluster]\nhold_upgrade = true\n[tls]\nextra_hosts = ["kv"]' >hold.toml"#);
-    let init = "mmapd init --no-start --advertise $M0 --config hold.toml --extra-host kv";
-    site.fails(&format!("{init} --dir 0/data"), "hold_upgrade");
-    site = site.bootstrap(1, "--config ../hold.toml");
-    site.start(1, &format!("join {} --config ../hold.toml", site.join_token()));
-    wait_for_host(&site, "kv", true);
-    assert!(!site.read("0/data/tls/roster.json").contains("extra_hosts"));
-}
-
-#[test]
 fn with_certificates_from_elsewhere_extra_hosts_are_only_accepted() {
     let mut site = Site::new();
     site.ok(r#"openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=kv \

@@ -193,27 +193,29 @@ fn a_removed_voter_with_the_ca_key_adds_no_member() {
     wait("node 1 adopts it", || roster(&site, 0).members.contains_key(&9).then_some(()));
 }
 
-const HOLD: &str = "--config ../hold.toml";
-
-/// Three members that hold a feature version without endorsements. Node 3 is stopped.
-fn held_upgrade() -> Site {
+/// Three members. Node 3 is stopped, and can verify no endorsement: it is like a member that missed
+/// joins under a release before 0.7.0, which stored none.
+fn without_endorsements() -> Site {
     quick_elections();
-    let site = Site::new();
-    crate::support::released::restore_version(8, &site.path("0"), &[]);
-    site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
-    let mut site = site.bootstrap(1, HOLD);
-    site.start(1, &format!("join {} {HOLD}", site.join_token()));
-    join(&mut site, HOLD, &[1, 2, 3]);
+    let mut site = Site::new().bootstrap(1, "");
+    site.start(1, &format!("join {}", site.join_token()));
+    join(&mut site, "", &[1, 2, 3]);
     site.ca_key(OUTDATED);
     stop_outdated(&mut site);
+    let mut saved = roster(&site, OUTDATED);
+    for id in [1, 2] {
+        let other = PrivateKey::generate().expect("a key").public();
+        saved.members.get_mut(&id).expect("a member").key = other;
+    }
+    fs::write(site.path("2/data/tls/roster.json"), StoredRoster::encode(&saved)).expect("a file");
     site
 }
 
 #[test]
 fn a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
-    let mut site = held_upgrade();
-    join(&mut site, HOLD, &[1, 2, 3, 4]);
-    join(&mut site, HOLD, &[1, 2, 3, 4, 5]);
+    let mut site = without_endorsements();
+    join(&mut site, "", &[1, 2, 3, 4]);
+    join(&mut site, "", &[1, 2, 3, 4, 5]);
     remove(&mut site, 2, &[1, 3, 4, 5]);
     remove(&mut site, 1, &[3, 4, 5]);
     wait("node 4 leads", || site.run("mmapctl leader --transfer 4").ok());
@@ -230,15 +232,14 @@ fn a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
 
 #[test]
 fn without_endorsements_no_message_leads_to_the_outdated_member() {
-    let mut site = held_upgrade();
-    join(&mut site, HOLD, &[1, 2, 3, 4]);
+    let mut site = without_endorsements();
+    join(&mut site, "", &[1, 2, 3, 4]);
     remove(&mut site, 2, &[1, 3, 4]);
     site.ok("mmapctl put meanwhile 1");
     site.nodes[0].kill();
     site.restart(OUTDATED);
 
-    let [old, new] = [OUTDATED, 3].map(|it| roster(&site, it));
-    assert_eq!(new.endorsements, []);
+    let old = roster(&site, OUTDATED);
     let rejection = format!("its roster has version {}, and this node's has", old.version);
     wait("node 4 explains the 401", || site.output(3).find(&rejection));
     wait("node 3 records node 4", || site.output(OUTDATED).find("joined after this node's roster"));

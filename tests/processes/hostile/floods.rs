@@ -237,29 +237,6 @@ fn measured_three_nodes_serve_everyone_else_within_the_memory_limit() {
     }
 }
 
-/// Shows that the floods are large enough.
-#[test]
-#[ignore = "needs the release in MMAPD_RELEASED: `.ci/long hostile`"]
-fn measured_release_without_a_memory_limit_exceeds_the_bound() {
-    let _alone = whole_machine();
-    raise_own_limit();
-    let accounts = Accounts::new();
-    let released = std::path::PathBuf::from(std::env::var_os("MMAPD_RELEASED").unwrap());
-    let mut cluster = Cluster::new(3, &accounts.settings);
-    for node in &mut cluster.nodes {
-        node.program = released.join("0.3.0/mmapd");
-    }
-    cluster.start_all();
-    let node = &cluster.nodes[0];
-    seed_data(node, 90_000);
-    let probe = || {
-        drop(node.client().get("/livez"));
-        pause();
-    };
-    let exceeds = |floods| peak_during(&cluster, node, floods, 100, probe) > bound(512);
-    assert!(FLOODS.chunks(1).chain([&FLOODS[..]]).any(exceeds));
-}
-
 #[test]
 fn one_team_cannot_take_the_connections_of_others() {
     const LIMIT: usize = 20;

@@ -29,7 +29,7 @@ use engine::bootstrap::RecoveryOrder;
 use engine::{Event, MemberChange};
 use raft::types::{ClusterId, Index, Membership, NodeId};
 use state::auto_join::{ADMITTED, row_name};
-use state::{Command, Table, View, rules};
+use state::{Command, PREVIOUS_RULES, Table, View};
 use store::Disk;
 use testing::{Rng, Survival};
 
@@ -206,7 +206,7 @@ impl World {
     fn operate(&mut self) {
         let Some(leader) = self.leader() else { return };
         let view = View::new(self.lab.nodes[&leader].core.published().snapshot());
-        if view.rules() < rules::ADMISSIONS {
+        if view.rules() < PREVIOUS_RULES {
             return;
         }
         let ids: Vec<NodeId> = (1..=self.desired).map(NodeId).collect();

@@ -165,6 +165,8 @@ pub(crate) struct Plan {
 
 /// The newest rules of the programs in a run with upgrades.
 const NEWEST: Rules = RULES;
+/// The oldest ones. They are below the floor, so the newest programs drop their packets.
+const OLDEST: Rules = Rules(state::PREVIOUS_RULES.0 - 1);
 
 /// Which promise of a disk or a node is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -330,6 +332,8 @@ pub(crate) struct Report {
     pub(crate) outdated: u64,
     pub(crate) too_new: u64,
     pub(crate) switched: u64,
+    /// Activations of the floor that left a member with an older program behind.
+    pub(crate) floors: u64,
     /// Commands whose result was compared with the model, by kind.
     pub(crate) batches: u64,
     pub(crate) nested_txns: u64,
@@ -407,6 +411,7 @@ impl Report {
         self.outdated += other.outdated;
         self.too_new += other.too_new;
         self.switched += other.switched;
+        self.floors += other.floors;
         self.batches += other.batches;
         self.nested_txns += other.nested_txns;
         self.increments += other.increments;
@@ -642,7 +647,7 @@ impl Sim {
                 .map(|place| SimNode {
                     id: NodeId(place as u64 + 1),
                     rules: if plan.upgrades {
-                        Rules(1 + u8::from(clocks.below(2) == 0))
+                        Rules(OLDEST.0 + u8::from(clocks.below(2) == 0))
                     } else {
                         RULES
                     },

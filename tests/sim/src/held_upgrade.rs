@@ -16,11 +16,7 @@ fn restart(lab: &mut Lab, id: u64, program: Rules) {
 
 /// A cluster of the previous release, upgraded with a hold on the nodes `held`. Node 1 leads.
 fn upgraded(held: &[u64]) -> Lab {
-    upgraded_from(PREVIOUS_RULES, held)
-}
-
-fn upgraded_from(release: Rules, held: &[u64]) -> Lab {
-    let mut lab = Lab::of_programs(3, |_| Files::Tiny, |_| release);
+    let mut lab = Lab::of_programs(3, |_| Files::Tiny, |_| PREVIOUS_RULES);
     lab.elect(1, &[2, 3]);
     lab.go_on(&ALL, 20);
     lab.holds_upgrade.extend(held);
@@ -100,34 +96,4 @@ fn a_held_node_that_missed_the_finalization_follows() {
     lab.no_entries.clear();
     lab.go_on(&ALL, 100);
     assert_eq!(rules(&lab), [RULES; 3]);
-}
-
-#[test]
-fn a_hold_keeps_rules_that_are_older_than_the_previous_release() {
-    let older = PREVIOUS_RULES.prev();
-    for held in [&[1][..], &[3], &ALL] {
-        let mut lab = upgraded_from(older, held);
-        assert_eq!(rules(&lab), [older; 3], "{held:?}");
-        lab.event(1, Event::FinalizeUpgrade("ann".into()));
-        lab.go_on(&ALL, 100);
-        assert_eq!(rules(&lab), [RULES; 3], "{held:?}");
-    }
-}
-
-#[test]
-fn a_held_node_that_missed_the_previous_finalization_follows_and_still_holds() {
-    let older = PREVIOUS_RULES.prev();
-    let mut lab = upgraded_from(older, &[3]);
-    restart(&mut lab, 2, PREVIOUS_RULES);
-    lab.go_on(&ALL, 10);
-    lab.no_entries.insert((1, 3));
-    lab.event(2, Event::FinalizeUpgrade("ann".into()));
-    lab.go_on(&ALL, 10);
-    assert_eq!(rules(&lab), [PREVIOUS_RULES, PREVIOUS_RULES, older]);
-    restart(&mut lab, 3, RULES);
-    lab.no_entries.clear();
-    lab.go_on(&ALL, 100);
-    restart(&mut lab, 2, RULES);
-    lab.go_on(&ALL, 100);
-    assert_eq!(rules(&lab), [PREVIOUS_RULES; 3]);
 }

@@ -16,6 +16,7 @@ mod defrag;
 mod digests;
 mod displaced;
 mod driver;
+mod floor;
 mod flow;
 mod full_disk;
 mod handovers;

@@ -19,19 +19,6 @@ fn with(rules_of_third: Rules) -> Lab {
     lab
 }
 
-/// They would close the stream.
-#[test]
-fn version_0_1_0_gets_no_clocks() {
-    for (rules, has_clocks) in [(Rules::FIRST, false), (RULES, true)] {
-        let mut lab = with(rules);
-        let heard = lab.overhear(20, (1, 3));
-        let clocks = heard.iter().filter(|(_, packet)| decode(3, packet).clocks.is_some());
-        assert_eq!(clocks.count() > 0, has_clocks, "{rules:?}");
-        let mut notices = heard.iter().filter_map(|(_, packet)| maintenance(3, packet));
-        assert_eq!(notices.next(), None, "it follows");
-    }
-}
-
 /// A follower may have gone back to an older program since its last message.
 #[test]
 fn entries_say_which_rules_they_need() {
@@ -58,9 +45,6 @@ fn a_member_that_went_back_gets_what_it_understands() {
     assert!((1..=6).contains(&notices), "{notices} notices");
     assert_eq!(lab.raft(3).last().index, begun.prev());
     assert!(lab.get(3, "before").is_some() && lab.get(3, "after").is_none());
-    // This one would not understand the notice.
-    let (lab, notices, begun) = go_back(Rules::FIRST);
-    assert!(notices == 0 && lab.raft(3).last().index < begun);
 }
 
 /// Returns how often the leader says that the program of node 3 is too old, and which entry is too new

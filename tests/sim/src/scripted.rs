@@ -13,7 +13,7 @@ use engine::{
     Now, OpenOptions, PageJob, SnapshotTransfer, open,
 };
 use raft::config::Config;
-use raft::message::{Message, SnapshotMeta};
+use raft::message::SnapshotMeta;
 use raft::types::{ClusterId, LogId, Membership, NodeId, Rules, Term};
 use state::{Command, Conditions, Lifetime, RULES, Sweep, View};
 use store::{
@@ -163,11 +163,6 @@ pub(crate) fn maintenance(to: u64, packet: &[u8]) -> Option<Maintenance> {
 
 pub(crate) fn content(to: u64, packet: &[u8]) -> Content {
     decode(to, packet).content
-}
-
-fn is_acknowledged(to: u64, packet: &[u8]) -> bool {
-    let Content::Protocol(envelope) = content(to, packet) else { return false };
-    matches!(envelope.message, Message::Acknowledged { .. })
 }
 
 pub(crate) fn decode(to: u64, packet: &[u8]) -> Packet {
@@ -338,7 +333,7 @@ impl Lab {
         (self.tune)(&mut options);
         let mut core = Core::new(parts, options);
         if self.holds_upgrade.contains(&id) {
-            core.hold_upgrade(state::PREVIOUS_RULES);
+            core.hold_upgrade();
         }
         Ok(core)
     }
@@ -449,10 +444,6 @@ impl Lab {
             packet.frames.iter().for_each(|part| bytes.extend_from_slice(part));
             if let Some((_, heard)) = self.tapped.as_mut().filter(|(ends, _)| *ends == (from, to)) {
                 heard.push((way, bytes.clone()));
-            }
-            // Version 0.1.0 does not have this message.
-            if self.rules[&from] == Rules::FIRST && is_acknowledged(to, &bytes) {
-                continue;
             }
             if way != Channel::Bulk || !self.no_entries.contains(&(from, to)) {
                 self.net.push_back(Flight::Packet { from, to, way, bytes });

@@ -71,6 +71,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.idle_restarts > seeds / 8, "idle clusters restarted");
     assert!(total.clock_checks > 10 * seeds, "leaders served for longer than their pause");
     assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
+    assert!(total.floors > seeds / 100, "the floor left old members behind");
     assert!(total.outdated > 0, "and old programs were refused");
     assert!(rotten > seeds / 8, "disks were damaged");
     let Report { batches, nested_txns, history_compactions, alarms, .. } = total;

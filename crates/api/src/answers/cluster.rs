@@ -2,11 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The rules of version 0.1.0, which does not report them.
-fn first_rules() -> u8 {
-    1
-}
-
 /// The state of this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
@@ -49,8 +44,6 @@ pub struct StatusBody {
     pub alarms: Vec<String>,
     /// The entries that caused the alarm `entries-replaced`: they were committed, but a majority
     /// lost them, and the cluster has replaced them.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub replaced: Vec<Replaced>,
     /// The members that caused the alarm `duplicate-member`. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,17 +51,11 @@ pub struct StatusBody {
     /// The mmapd version.
     pub version: String,
     /// The feature version under which entries are applied. It is the same on all nodes.
-    #[serde(default = "first_rules")]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
     /// The newest feature version that this node's binary supports, or the one before it while
     /// `upgrade_held` is true.
-    #[serde(default = "first_rules")]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub knows_rules: u8,
     /// Whether `cluster.hold_upgrade` keeps this node at an older feature version.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub upgrade_held: bool,
     /// The time since the process started.
     pub uptime_seconds: u64,
@@ -162,13 +149,9 @@ pub struct ClusterBody {
     /// the new voters.
     pub changing: bool,
     /// The cluster's feature version. The next version takes effect once all members support it.
-    #[serde(default = "first_rules")]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
     /// The node that supplied the member details: the leader, or the responding node if it cannot
     /// reach the leader.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub told_by: u64,
     /// The members, in the order of their ids.
     pub members: Vec<Member>,
@@ -212,7 +195,7 @@ pub struct Member {
     /// all other members.
     pub waits_for: Option<String>,
     /// The fastest of the member's recent log syncs, in microseconds. Only the leader knows it for
-    /// other members, from feature version 11 on.
+    /// other members.
     pub sync_us: Option<u64>,
     /// The fastest recent round trip between the leader and the member, in microseconds.
     pub round_trip_us: Option<u64>,
@@ -228,7 +211,7 @@ pub struct Stalled {
     /// Milliseconds since its last progress.
     pub ms: u64,
     /// What it waits for: the disk of its `log` or `database`, or the `link` from the leader. `null`
-    /// if it sends the leader no reports, which need feature version 11.
+    /// if it sends the leader no reports.
     pub resource: Option<String>,
 }
 

@@ -203,7 +203,7 @@ pub struct Difference {
     /// The key at the second revision; absent if it did not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Envelope>,
-    /// The cause of the key's last change between the two revisions. Absent before version 0.4.0.
+    /// The cause of the key's last change between the two revisions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     /// The name of the token, user or certificate that requested that change. Absent for

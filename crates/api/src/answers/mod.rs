@@ -1,7 +1,7 @@
 //! JSON response bodies. The service serializes and documents them, and the client parses them.
 //!
 //! The client converts these to its own types where it offers richer values, such as bytes and
-//! durations. Fields that version 0.1.0 did not send have a default.
+//! durations.
 
 mod backups;
 mod batch;

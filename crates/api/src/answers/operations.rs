@@ -66,8 +66,6 @@ pub struct ScrubBody {
     pub db_bytes: u64,
     /// Whether some data may have come from the page cache, because the file system does not
     /// support direct I/O. Corruption on the disk may then go undetected.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required = true))]
     pub cached: bool,
     /// All corruption that was found.
     pub findings: Vec<Finding>,

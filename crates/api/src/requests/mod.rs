@@ -153,7 +153,6 @@ pub struct MemberPatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// Accept the new address even if the node is not reachable there yet.
-    // Version 0.1.0 does not support this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

@@ -16,7 +16,6 @@ use replica::node::backup::BackupReader;
 pub(super) struct ClusterBucket {
     bucket: Bucket,
     recipients: Arc<Recipients>,
-    compresses: bool,
 }
 
 pub(super) enum Reading {
@@ -31,8 +30,8 @@ pub(super) enum Reading {
 type Fetch = Box<dyn FnMut(&str) -> Result<Bytes, Fault>>;
 
 impl ClusterBucket {
-    pub(super) fn new(bucket: Bucket, recipients: &str, compresses: bool) -> Result<Self, Fault> {
-        Ok(Self { bucket, recipients: Arc::new(Recipients::parse(recipients)?), compresses })
+    pub(super) fn new(bucket: Bucket, recipients: &str) -> Result<Self, Fault> {
+        Ok(Self { bucket, recipients: Arc::new(Recipients::parse(recipients)?) })
     }
 }
 
@@ -72,7 +71,7 @@ impl archiver::Bucket for ClusterBucket {
     }
 
     async fn upload(&self, stem: &str, plain: Vec<u8>) -> Result<(String, u64), Fault> {
-        let (name, content) = self.recipients.seal(stem, plain, self.compresses)?;
+        let (name, content) = self.recipients.seal(stem, &plain)?;
         let bytes = content.len() as u64;
         self.bucket.put(&name, content)?;
         telemetry::metrics::install().backup.uploaded_bytes.increment(bytes);

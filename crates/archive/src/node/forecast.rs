@@ -223,7 +223,7 @@ fn test_identity(file: &Path, recipients: &str) -> Result<(), String> {
     } else {
         "backup.identity has no private key for backup.encrypt_to"
     };
-    let sealed = Recipients::parse(recipients).and_then(|it| it.seal("", Vec::new(), false));
+    let sealed = Recipients::parse(recipients).and_then(|it| it.seal("", &[]));
     let (name, stored) = sealed.map_err(explain)?;
     identities.open(&name, stored.into()).map(drop).map_err(|_| problem.to_owned())
 }

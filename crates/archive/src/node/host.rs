@@ -18,7 +18,7 @@ use replica::node::backup::Backup;
 use replica::node::{Alarm, Consistency, Handle, NodeId, RoleName, random_u64, wall_ms};
 use settings::Config;
 use settings::cluster::{Stored, decode};
-use state::{Applied, ClusterEvent, Command, Request, Table, View, rules};
+use state::{Applied, ClusterEvent, Command, Request, Table, View};
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -89,7 +89,6 @@ impl NodeHost {
             applied: view.applied().0,
             voters: status.members.iter().filter(|member| member.voter).count(),
             is_voter: status.members.iter().any(|member| member.voter && member.is_self),
-            has_records: view.rules() >= rules::ARCHIVE_RECORD,
             record: decoded.record.clone(),
             record_version: decoded.record_version,
             configured: Arc::clone(&decoded.configured),
@@ -291,9 +290,9 @@ impl Host for NodeHost {
         Ok(Some(part).filter(|part| !part.is_empty()))
     }
 
-    fn open(&self, target: &Target, compresses: bool) -> Result<ClusterBucket, Fault> {
+    fn open(&self, target: &Target) -> Result<ClusterBucket, Fault> {
         let bucket = self.bucket(target)?;
         *self.in_use.lock().unwrap_or_else(PoisonError::into_inner) = Some(bucket.clone());
-        ClusterBucket::new(bucket, &target.recipients, compresses)
+        ClusterBucket::new(bucket, &target.recipients)
     }
 }

@@ -7,7 +7,7 @@ use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::{Inventory, Listed};
 use crate::layout::{Claim, Manifest, Note, Segment, index_in};
-use crate::record::{Halt, Record, RecordedFull};
+use crate::record::{Halt, Record};
 use crate::schedule::{self, Coverage};
 use crate::status::{Checked, Evidence, Job, Permit};
 use crate::writers::{self, Extent};
@@ -49,7 +49,6 @@ impl<H: Host> Round<'_, H> {
         if !resized.is_empty() {
             self.update(|record| resized.iter().for_each(|name| record.add_damage(name))).await?;
         }
-        self.adopt_unrecorded(&listing.found);
         self.accept(listing, checked, halt);
 
         if let Some(halt) = halt {
@@ -96,7 +95,7 @@ impl<H: Host> Round<'_, H> {
         state.permit.take_if(|permit| permit.target != target);
         drop(state);
         self.leader.session = Some(Session {
-            bucket: self.host.open(&target, self.leader.has_records)?,
+            bucket: self.host.open(&target)?,
             target,
             is_healthy: false,
             claim: None,
@@ -196,22 +195,6 @@ impl<H: Host> Round<'_, H> {
         writers::judge(found, &self.record(), foreign, has_written)
     }
 
-    /// Without a record, the newest full backup is the one in the archive.
-    fn adopt_unrecorded(&mut self, found: &Inventory) {
-        let mut record = self.record();
-        if let Some(full) = found.usable_fulls().next_back()
-            && !self.leader.has_records
-            && record.full.is_none()
-        {
-            let recipients =
-                Some(record.target.recipients.clone()).filter(|_| full.manifest.is_encrypted());
-            let (name, index) = (full.name.clone(), full.manifest.index);
-            record.full =
-                Some(RecordedFull { name, index, recipients: recipients.unwrap_or_default() });
-            self.leader.record = record;
-        }
-    }
-
     /// Replaces the evidence with a listing.
     fn accept(&mut self, listing: Listing, checked: Checked, halt: Option<Halt>) {
         let Listing { mut found, first_listed } = listing;
@@ -288,7 +271,7 @@ impl<H: Host> Round<'_, H> {
             Halt::Fork(position) if found.fork.is_some_and(|noted| noted <= position) => None,
             Halt::Fork(position) => Some((Note::Fork, position)),
             // It expires with the points that it concerns, so it is written only once.
-            Halt::Outdated if record.halt.is_some() || !self.leader.has_records => None,
+            Halt::Outdated if record.halt.is_some() => None,
             Halt::Outdated => {
                 Some((Note::Outdated, writers::doubtful_from(found, &record, self.seen.applied)?))
             }
@@ -324,13 +307,9 @@ impl<H: Host> Round<'_, H> {
         // A request that has failed must not fill a mount point that is empty much later.
         let is_requested = requested_after > self.evidence(|evidence| evidence.attempted_request);
         if is_empty && bucket.is_directory() && !is_requested && self.is_archive_missing().await? {
-            let remedy = if self.leader.has_records {
-                "with `mmapctl backups now`"
-            } else {
-                "by restarting the leader"
-            };
             return Err(Fault::Config(format!(
-                "the archive {} is missing or empty: mount its volume, or start a new archive there {remedy}",
+                "the archive {} is missing or empty: mount its volume, or start a new archive there with \
+                 `mmapctl backups now`",
                 bucket.url()
             )));
         }
@@ -358,7 +337,6 @@ impl<H: Host> Round<'_, H> {
             self.process.prune_from.get_or_insert(self.host.now_ms() + hold);
         }
         if let Some((name, content)) = self.session().claim.as_ref().map(Claim::encode)
-            && self.leader.has_records
             && !self.evidence(|evidence| evidence.inventory.claims.contains_key(&name))
         {
             self.bucket().put(&name, content).await?;

@@ -6,7 +6,7 @@ use super::Round;
 use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::Full;
-use crate::layout::{self, COMPACT_FORMAT, ENCRYPTED, Manifest, PLAIN_FORMAT, index_in};
+use crate::layout::{self, COMPACT_FORMAT, ENCRYPTED, Manifest, index_in};
 use crate::record::RecordedFull;
 use crate::retention::{self, Expired};
 use crate::schedule;
@@ -95,7 +95,6 @@ impl<H: Host> Round<'_, H> {
             applied: self.seen.applied,
             position,
             wall_ms: self.host.wall_ms(),
-            has_records: self.leader.has_records,
         };
         let (record, timing) = (&self.leader.record, &self.seen.timing);
         let reason =
@@ -108,7 +107,7 @@ impl<H: Host> Round<'_, H> {
         });
         reason
             .or(self.session().has_lost.then_some("objects were lost"))
-            .or((lacks_name && self.leader.has_records).then_some("the archive lacks cluster.name"))
+            .or(lacks_name.then_some("the archive lacks cluster.name"))
     }
 
     async fn upload_full(&mut self, reason: &str) -> Result<(), Fault> {
@@ -122,7 +121,7 @@ impl<H: Host> Round<'_, H> {
         self.check_if_due().await?;
         let index = snapshot.index;
         let mut manifest = Manifest {
-            format: if self.leader.has_records { COMPACT_FORMAT } else { PLAIN_FORMAT },
+            format: COMPACT_FORMAT,
             index,
             chain: snapshot.chain,
             time_ms: self.host.wall_ms(),

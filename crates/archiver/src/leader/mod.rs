@@ -16,9 +16,6 @@ use state::{ClusterEvent, EventKind};
 
 /// How often a change of the record is retried after a concurrent one.
 const COMMIT_ATTEMPTS: usize = 5;
-/// A new cluster activates its feature version just after its first election. Waiting for that saves
-/// a full backup in the old format.
-const ACTIVATION_MS: u64 = 500;
 
 /// What outlasts a term, but not a restart.
 #[derive(Debug, Default)]
@@ -41,8 +38,7 @@ impl ProcessState {
 #[derive(Debug)]
 pub(crate) struct Leader<B> {
     term: u64,
-    has_records: bool,
-    /// The record as of the last read. Before the feature version has one, it exists only here.
+    /// The record as of the last read.
     record: Record,
     session: Option<Session<B>>,
     /// When the next check is due.
@@ -73,19 +69,11 @@ struct Session<B> {
 impl<B> Leader<B> {
     pub(crate) fn new(term: u64, seen: &Observed, now: u64) -> Self {
         let record = seen.record.as_deref().cloned().unwrap_or_default();
-        let check_at = if seen.has_records { now } else { now + ACTIVATION_MS };
-        Self {
-            term,
-            has_records: seen.has_records,
-            record,
-            session: None,
-            check_at,
-            was_configured: true,
-        }
+        Self { term, record, session: None, check_at: now, was_configured: true }
     }
 
     pub(crate) fn continues(&self, seen: &Observed) -> bool {
-        seen.leads == Some(self.term) && seen.has_records == self.has_records
+        seen.leads == Some(self.term)
     }
 }
 
@@ -165,9 +153,7 @@ impl<H: Host> Round<'_, H> {
         if !self.leader.continues(&seen) {
             return Err(Fault::Interrupted);
         }
-        if seen.has_records {
-            self.leader.record = seen.record.as_deref().cloned().unwrap_or_default();
-        }
+        self.leader.record = seen.record.as_deref().cloned().unwrap_or_default();
         self.seen = seen;
         Ok(())
     }
@@ -183,7 +169,7 @@ impl<H: Host> Round<'_, H> {
             });
             record.is_loss_reported |= event.is_some();
             let result = change(&mut record);
-            let is_stored = !self.leader.has_records || record == self.leader.record;
+            let is_stored = record == self.leader.record;
             if is_stored || self.host.commit(self.seen.record_version, &record, event).await? {
                 self.session_mut().unreported_loss = None;
                 self.leader.record = record;

@@ -11,9 +11,9 @@ pub enum RosterChange {
     /// Copy the stored value of `tls.extra_hosts`.
     SetExtraHosts(Option<Hosts>),
     /// Begin to distribute the next CA.
-    Distribute { next: Authority, replaces_keys: bool },
-    /// List the next key of member `id`, with an endorsement if the feature version has those.
-    PublishKey { id: u64, key: PublicKey, is_endorsed: bool },
+    Distribute(Authority),
+    /// List the next key of member `id`, with an endorsement.
+    PublishKey { id: u64, key: PublicKey },
     /// Record that member `id` has completed the current phase.
     Confirm { id: u64 },
 }
@@ -35,11 +35,11 @@ impl RosterChange {
                 roster.members.entry(*id).and_modify(|member| member.url.clone_from(url));
             }
             Self::SetExtraHosts(hosts) if is_unchanged => roster.extra_hosts.clone_from(hosts),
-            Self::Distribute { next, replaces_keys } if is_unchanged => {
-                roster.distribute(next.clone(), *replaces_keys);
+            Self::Distribute(next) if is_unchanged => {
+                roster.distribute(next.clone());
             }
-            Self::PublishKey { id, key, is_endorsed } if is_same_phase => {
-                if *is_endorsed && roster.id_of(key).is_none() {
+            Self::PublishKey { id, key } if is_same_phase => {
+                if roster.id_of(key).is_none() {
                     roster.endorse(*id, key.clone(), own_key)?;
                 }
                 roster.publish_key(*id, key.clone());
@@ -50,7 +50,7 @@ impl RosterChange {
             }
             Self::Move { .. }
             | Self::SetExtraHosts(_)
-            | Self::Distribute { .. }
+            | Self::Distribute(_)
             | Self::PublishKey { .. }
             | Self::Confirm { .. } => {}
         }
@@ -69,7 +69,7 @@ mod tests {
         let new_ca = || Authority::generate(None).unwrap().0;
         let own = PrivateKey::generate().unwrap();
         let mut saved = roster_of(&[new_key(), own.public()]).0;
-        saved.distribute(new_ca(), true);
+        saved.distribute(new_ca());
         let is_confirmed_after = |other: RosterChange| {
             let mut roster = saved.clone();
             other.apply(&saved, &own, &mut roster).unwrap();
@@ -77,14 +77,7 @@ mod tests {
             roster.confirmed.contains(&1)
         };
         assert!(is_confirmed_after(RosterChange::Confirm { id: 2 }));
-        assert!(!is_confirmed_after(RosterChange::PublishKey {
-            id: 2,
-            key: new_key(),
-            is_endorsed: true
-        }));
-        assert!(!is_confirmed_after(RosterChange::Distribute {
-            next: new_ca(),
-            replaces_keys: true
-        }));
+        assert!(!is_confirmed_after(RosterChange::PublishKey { id: 2, key: new_key() }));
+        assert!(!is_confirmed_after(RosterChange::Distribute(new_ca())));
     }
 }

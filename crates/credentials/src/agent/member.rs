@@ -274,7 +274,7 @@ pub(super) mod tests {
         let outdated = certificate(&member.roster, &member.ca_keys[0], &next);
         let (ca, ca_key) = Authority::generate(None).unwrap();
         member.next_key = Some(next.clone());
-        member.roster.distribute(ca, true);
+        member.roster.distribute(ca);
         member.roster.publish_key(1, next.public());
         assert!(!member.needs_certificate(START));
         assert_eq!(member.ca_keys_to_keep(std::slice::from_ref(&ca_key)).len(), 2);

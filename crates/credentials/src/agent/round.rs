@@ -40,7 +40,7 @@ pub enum AgentStep<K> {
     /// Save these keys, and store them in [`MemberCredentials::ca_keys`].
     SaveCaKeys(Vec<K>),
     /// Create a CA, and call [`AgentState::created_ca`].
-    CreateCa { replaces_keys: bool },
+    CreateCa,
     /// Create [`MemberCredentials::next_key`] if there is none. Save it before storing it there.
     SaveNextKey,
     /// Apply this change to the replicated roster.
@@ -66,10 +66,6 @@ pub struct CurrentState {
     pub members: Option<ClusterMembers>,
     /// The stored setting `tls.extra_hosts`.
     pub extra_hosts: Option<Hosts>,
-    /// The cluster's feature version lets a rotation replace the members' keys.
-    pub can_replace_keys: bool,
-    /// The cluster's feature version lets the roster store endorsements.
-    pub can_endorse: bool,
 }
 
 /// A condition that an operator has to resolve.
@@ -143,9 +139,7 @@ struct Round {
     /// The local state and the phase that called for a step of the rotation.
     presumed: Option<(LocalCredentials, Option<Rotation>)>,
     publishes_key: bool,
-    endorses_key: bool,
     new_ca: Option<Authority>,
-    replaces_keys: bool,
 }
 
 /// A member's credentials and its progress in the current round.
@@ -401,14 +395,10 @@ impl<K: SigningKey> AgentState<K> {
         let is_voter = current.members.is_none_or(|it| it.is_voter(id));
         match RotationStep::next(roster, &LocalCredentials { is_voter, ..presumed }) {
             RotationStep::Wait => None,
-            RotationStep::CreateCa => {
-                self.round.replaces_keys = current.can_replace_keys;
-                Some(AgentStep::CreateCa { replaces_keys: current.can_replace_keys })
-            }
+            RotationStep::CreateCa => Some(AgentStep::CreateCa),
             // The key is saved first, so that the roster lists no key that a crash could lose.
             RotationStep::PublishKey => {
                 self.round.publishes_key = true;
-                self.round.endorses_key = current.can_endorse;
                 Some(AgentStep::SaveNextKey)
             }
             RotationStep::Confirm => Some(AgentStep::Update(RosterChange::Confirm { id })),
@@ -418,17 +408,10 @@ impl<K: SigningKey> AgentState<K> {
     /// The change that lists the CA or the key that this round has prepared.
     fn publication(&self) -> Option<RosterChange> {
         if let Some(next) = self.round.new_ca.clone() {
-            return Some(RosterChange::Distribute {
-                next,
-                replaces_keys: self.round.replaces_keys,
-            });
+            return Some(RosterChange::Distribute(next));
         }
         let next = self.credentials.next_key.as_ref().filter(|_| self.round.publishes_key)?;
-        Some(RosterChange::PublishKey {
-            id: self.credentials.id,
-            key: next.public(),
-            is_endorsed: self.round.endorses_key,
-        })
+        Some(RosterChange::PublishKey { id: self.credentials.id, key: next.public() })
     }
 }
 
@@ -481,8 +464,6 @@ mod tests {
                     let current = CurrentState {
                         members: members(&[1, 2]),
                         extra_hosts: replicated.extra_hosts.clone(),
-                        can_replace_keys: true,
-                        can_endorse: true,
                     };
                     agent.read_current(Some(replicated.clone()), current);
                 }
@@ -495,7 +476,7 @@ mod tests {
                 }
                 AgentStep::Adopt { roster, .. } => agent.adopt_offered(*roster),
                 AgentStep::SaveCaKeys(keys) => credentials.ca_keys = keys,
-                AgentStep::CreateCa { .. } => {
+                AgentStep::CreateCa => {
                     let (ca, key) = Authority::generate(None).unwrap();
                     agent.created_ca(ca, key);
                 }
@@ -589,7 +570,7 @@ mod tests {
     #[test]
     fn a_member_that_cannot_save_fetches_but_takes_no_part_in_a_rotation() {
         let (mut agent, mut roster) = started();
-        roster.distribute(Authority::generate(None).unwrap().0, true);
+        roster.distribute(Authority::generate(None).unwrap().0);
         for steps in ["ReadLocal Install Fetch SaveCaKeys Install", "ReadLocal Install"] {
             assert_eq!(run(&mut agent, follower(), &mut roster, &["Install"]), steps);
         }

@@ -14,7 +14,7 @@ const MEMBERS_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NewerMember {
     pub url: String,
-    /// Releases before 0.7.0 do not send it.
+    /// `None` if its request did not name one.
     pub roster_version: Option<u64>,
 }
 

@@ -88,15 +88,14 @@ pub struct Account {
     /// Only tokens have one: the hash of the secret, or of the certificate's public key. A public key
     /// cannot be sent as a secret, because its DER is not valid UTF-8.
     pub sha256: Option<Hash>,
-    /// The token's credential is a client certificate. Needs feature version 7.
+    /// The token's credential is a client certificate.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_certificate: bool,
     /// Milliseconds since 1970.
     pub expires_ms: Option<u64>,
-    /// The lifetime that a rotation renews. Releases before 0.5.0 neither record nor keep it.
+    /// The lifetime that a rotation renews. Releases before 0.5.0 did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// Needs feature version 8, unless it is empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub previous: Vec<PreviousSecret>,
     /// Created through etcd's API, which cannot grant `lease` and `observe`: all its users have them.
@@ -171,14 +170,13 @@ pub struct Accounts {
     /// Clients must authenticate, even on nodes whose settings do not require it.
     pub enabled: bool,
     /// The same, but derived from the members' settings: see [`super::Requirement`]. A restore clears
-    /// it. Like issuers and bindings, it needs feature version 8.
+    /// it.
     pub required: bool,
     pub issuers: BTreeMap<String, Issuer>,
     pub bindings: BTreeMap<String, Binding>,
     pub roles: BTreeMap<String, Role>,
     pub users: BTreeMap<String, Account>,
     pub tokens: BTreeMap<String, Account>,
-    /// Needs feature version 7, unless it is empty.
     pub seeds: AppliedSecrets,
 }
 

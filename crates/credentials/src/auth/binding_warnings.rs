@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Accounts, Binding, JwtRules, Kind};
+use super::{Accounts, Binding, Kind};
 
 /// The length of each list in [`Candidates`]. Beyond it a warning may be missing, which keeps the check of a
 /// large file linear.
@@ -60,7 +60,7 @@ impl Accounts {
 
     /// The warnings about the bindings with these names.
     #[must_use]
-    pub fn binding_warnings(&self, names: &[String], rules: JwtRules) -> Vec<String> {
+    pub fn binding_warnings(&self, names: &[String]) -> Vec<String> {
         let candidates = Candidates::new(self);
         let mut warnings = Vec::new();
         for (name, binding) in names.iter().filter_map(|name| self.bindings.get_key_value(name)) {
@@ -71,8 +71,7 @@ impl Accounts {
                 )
             }));
             let older = candidates.of(binding).filter(|(other, it)| {
-                rules >= JwtRules::Additive
-                    && (it.sequence, *other) < (binding.sequence, name)
+                (it.sequence, *other) < (binding.sequence, name)
                     && it.owner != binding.owner
                     && may_overlap(it, binding)
             });
@@ -174,7 +173,7 @@ mod tests {
             accounts.bindings.values().all(|it| candidates.of(it).count() < 2 * CANDIDATES_MAX)
         );
         let names: Vec<_> = accounts.bindings.keys().cloned().collect();
-        let warnings = accounts.binding_warnings(&names, JwtRules::Additive);
+        let warnings = accounts.binding_warnings(&names);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains(r#""any-ref" and the older binding "1999""#));
         assert!(warnings[1].contains(r#""staff" and the older binding "0""#));

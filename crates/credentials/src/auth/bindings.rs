@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::accounts::ADMIN;
-use super::jwt::{JwtRules, PublicKey};
+use super::jwt::PublicKey;
 use super::{Account, AccountError, Accounts, Kind, ROOT, is_secret};
 
 /// The leader fetches the keys of all issuers at the same time.
@@ -15,13 +15,6 @@ const ISSUERS_MAX: usize = 100;
 const CLAIMS_MAX: usize = 32;
 /// The longest `iss`, audience, pointer or claim value, in bytes.
 const TEXT_MAX: usize = 1024;
-
-impl JwtRules {
-    /// The sequence number of a new row.
-    fn next_sequence(self, existing: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-        (self >= Self::Additive).then(|| existing.flatten().max().unwrap_or(0) + 1)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
@@ -58,7 +51,7 @@ pub struct Binding {
     pub claims: BTreeMap<String, String>,
     pub roles: BTreeSet<String>,
     pub owner: String,
-    /// The JSON pointer of the claim that names the author of changes. Needs feature version 9.
+    /// The JSON pointer of the claim that names the author of changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub author_claim: Option<String>,
     /// The order of creation. `None`, which is first, for rows from before feature version 9.
@@ -119,30 +112,16 @@ impl Binding {
 impl Accounts {
     /// Creates or replaces an issuer. If its keys are fetched and its `iss` is unchanged, it keeps
     /// its known keys until a fetch succeeds.
-    pub fn set_issuer(
-        &mut self,
-        name: &str,
-        mut issuer: Issuer,
-        rules: JwtRules,
-    ) -> Result<(), AccountError> {
+    pub fn set_issuer(&mut self, name: &str, mut issuer: Issuer) -> Result<(), AccountError> {
         check_text("iss", &issuer.iss)?;
         check_text("the audience", &issuer.audience)?;
-        let mut others = self.issuers.iter().filter(|(other, _)| *other != name);
-        if rules == JwtRules::Exclusive
-            && let Some((other, _)) = others.find(|(_, it)| it.iss == issuer.iss)
-        {
-            return Err(AccountError::Conflict(format!(
-                "{} already has this iss; sharing one needs feature version 9",
-                Kind::Issuer.describe(other)
-            )));
-        }
         if let Some(old) = self.issuers.get(name) {
             issuer.sequence = old.sequence;
             if issuer.source.is_some() && issuer.iss == old.iss {
                 issuer.keys.clone_from(&old.keys);
             }
         } else {
-            issuer.sequence = rules.next_sequence(self.issuers.values().map(|it| it.sequence));
+            issuer.sequence = Some(next_sequence(self.issuers.values().map(|it| it.sequence)));
             if self.issuers.len() >= ISSUERS_MAX {
                 return invalid(format!("too many issuers: the limit is {ISSUERS_MAX}"));
             }
@@ -160,36 +139,25 @@ impl Accounts {
     }
 
     /// Creates or replaces a binding.
-    pub fn set_binding(
-        &mut self,
-        name: &str,
-        binding: Binding,
-        rules: JwtRules,
-    ) -> Result<(), AccountError> {
-        self.set_bindings([(name.into(), binding)], rules).map_err(|(_, error)| error)
+    pub fn set_binding(&mut self, name: &str, binding: Binding) -> Result<(), AccountError> {
+        self.set_bindings([(name.into(), binding)]).map_err(|(_, error)| error)
     }
 
     /// Creates or replaces bindings in this order. An error comes with its binding's name.
     pub fn set_bindings(
         &mut self,
         bindings: impl IntoIterator<Item = (String, Binding)>,
-        rules: JwtRules,
     ) -> Result<(), (String, AccountError)> {
-        let first = rules.next_sequence(self.bindings.values().map(|it| it.sequence));
+        let first = next_sequence(self.bindings.values().map(|it| it.sequence));
         for (offset, (name, binding)) in (0..).zip(bindings) {
-            let binding = Binding { sequence: first.map(|first| first + offset), ..binding };
-            self.insert_binding(&name, binding, rules).map_err(|error| (name, error))?;
+            let binding = Binding { sequence: Some(first + offset), ..binding };
+            self.insert_binding(&name, binding).map_err(|error| (name, error))?;
         }
         Ok(())
     }
 
     /// An existing binding keeps its sequence number.
-    fn insert_binding(
-        &mut self,
-        name: &str,
-        mut binding: Binding,
-        rules: JwtRules,
-    ) -> Result<(), AccountError> {
+    fn insert_binding(&mut self, name: &str, mut binding: Binding) -> Result<(), AccountError> {
         if let Some(old) = self.bindings.get(name) {
             binding.sequence = old.sequence;
         } else {
@@ -207,17 +175,6 @@ impl Accounts {
         }
         if !self.contains(Kind::Issuer, &binding.issuer) {
             return Err(AccountError::NotFound(Kind::Issuer, binding.issuer));
-        }
-        let mut others = self.bindings.iter().filter(|(other, _)| *other != name);
-        if rules == JwtRules::Exclusive
-            && let Some((other, _)) =
-                others.find(|(_, it)| it.includes(&binding) || binding.includes(it))
-        {
-            return Err(AccountError::Conflict(format!(
-                "these claims and those of {} include one another, so tokens would match both; \
-                 add a claim that tells them apart, or upgrade to feature version 9",
-                Kind::Binding.describe(other)
-            )));
         }
         self.bindings.insert(name.into(), binding);
         Ok(())
@@ -248,19 +205,22 @@ impl Accounts {
         &self,
         issuer: &str,
         claims: &Value,
-        rules: JwtRules,
     ) -> Vec<(&String, &Binding)> {
         let mut found: Vec<_> = self
             .bindings
             .iter()
             .filter(|(_, it)| it.issuer == issuer)
             .filter_map(|(name, it)| Some((it.matches(claims)?, name, it)))
-            .filter(|(how, ..)| rules >= JwtRules::Additive || *how == Match::Exact)
             .collect();
         // Among rows without a sequence number, this keeps the binding from before the upgrade.
         found.sort_by_key(|&(how, name, it)| (it.sequence, how, name));
         found.into_iter().map(|(_, name, it)| (name, it)).collect()
     }
+}
+
+/// The sequence number of a new row.
+fn next_sequence(existing: impl Iterator<Item = Option<u64>>) -> u64 {
+    existing.flatten().max().unwrap_or(0) + 1
 }
 
 fn check_pointer(pointer: &str) -> Result<(), AccountError> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::file::FileCredentials;
 use super::last_use::LastUse;
 use super::verifier::Verifier;
-use super::{Account, Accounts, AuthStore, Caller, Hash, JwtRules, Right, Verb};
+use super::{Account, Accounts, AuthStore, Caller, Hash, Right, Verb};
 
 /// A token, user, binding or client certificate, with the permissions of its roles.
 #[derive(Clone, Debug)]
@@ -96,7 +96,6 @@ impl Index {
 #[derive(Debug, Default)]
 pub(super) struct VersionedAccounts {
     version: u64,
-    jwt_rules: JwtRules,
     records: Accounts,
     principals: Vec<(PrincipalId, Principal)>,
     pub(super) verifier: Verifier,
@@ -110,7 +109,7 @@ fn user_id(name: &str, user: &Account) -> Hash {
 }
 
 impl VersionedAccounts {
-    pub(super) fn new(version: u64, records: Accounts, jwt_rules: JwtRules) -> Self {
+    pub(super) fn new(version: u64, records: Accounts) -> Self {
         let mut by_roles = HashMap::new();
         let mut resolve = |name: &str, account: &Account| {
             let rights: &mut Arc<[Right]> = by_roles
@@ -144,7 +143,7 @@ impl VersionedAccounts {
         for (name, user) in &records.users {
             principals.push((PrincipalId::User(user_id(name, user)), resolve(name, user)));
         }
-        Self { version, jwt_rules, verifier: Verifier::new(&records), records, principals }
+        Self { version, verifier: Verifier::new(&records), records, principals }
     }
 }
 
@@ -189,11 +188,6 @@ impl AuthStore {
     #[must_use]
     pub fn accounts(&self) -> &Accounts {
         &self.accounts.records
-    }
-
-    #[must_use]
-    pub fn jwt_rules(&self) -> JwtRules {
-        self.accounts.jwt_rules
     }
 
     /// The name of the rate quota that applies to the caller. Operators have none.

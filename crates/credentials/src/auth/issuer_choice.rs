@@ -1,14 +1,14 @@
 //! Decides which issuer a JWT belongs to, if several have its `iss`.
 //!
-//! It belongs to the oldest issuer that verifies it. From feature version 10 on, the oldest one that also
-//! has a binding for it comes second. So no token that an earlier version accepts changes its issuer.
+//! It belongs to the oldest issuer that verifies it. If that one has no binding for it, the oldest
+//! one that has comes second. So adding an issuer changes the issuer of no accepted token.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::jwt::{Jwt, JwtError, has_audience};
-use super::{Accounts, Issuer, JwtRules};
+use super::{Accounts, Issuer};
 
 /// An issuer with its name.
 type Named<'a> = (&'a String, &'a Issuer);
@@ -18,12 +18,11 @@ impl Accounts {
     pub(super) fn choose_issuer<'a, K>(
         &'a self,
         claims: &Value,
-        rules: JwtRules,
         key_of: impl Fn(Named<'a>) -> Result<K, JwtError>,
     ) -> Result<(Named<'a>, K), JwtError> {
         let oldest = first_signer(one_per_url(self.claimed_issuers(claims)), &key_of);
-        let bound = self.bound_issuers(claims, rules);
-        let is_bound = |name: &str| !self.matching_bindings(name, claims, rules).is_empty();
+        let bound = self.bound_issuers(claims);
+        let is_bound = |name: &str| !self.matching_bindings(name, claims).is_empty();
         if bound.is_empty() || oldest.as_ref().is_ok_and(|((name, _), _)| is_bound(name)) {
             return oldest;
         }
@@ -33,12 +32,7 @@ impl Accounts {
 
     /// The issuers whose current keys could make a rejected token valid.
     #[must_use]
-    pub fn issuers_to_fetch(
-        &self,
-        jwt: &Jwt,
-        error: JwtError,
-        rules: JwtRules,
-    ) -> BTreeSet<&String> {
+    pub fn issuers_to_fetch(&self, jwt: &Jwt, error: JwtError) -> BTreeSet<&String> {
         // An issuer may also replace a key without changing its ID.
         let is_unverified = matches!(error, JwtError::UnknownKey | JwtError::Signature);
         let mut found = Vec::new();
@@ -46,7 +40,7 @@ impl Accounts {
             found.extend(one_per_url(self.claimed_issuers(&jwt.claims)));
         }
         if is_unverified || error == JwtError::NoBinding {
-            found.extend(self.bound_issuers(&jwt.claims, rules));
+            found.extend(self.bound_issuers(&jwt.claims));
         }
         found.into_iter().filter(|(_, it)| it.source.is_some()).map(|(name, _)| name).collect()
     }
@@ -64,12 +58,10 @@ impl Accounts {
     }
 
     /// Those of them with a binding for the token. Empty if there is no choice.
-    fn bound_issuers(&self, claims: &Value, rules: JwtRules) -> Vec<Named<'_>> {
+    fn bound_issuers(&self, claims: &Value) -> Vec<Named<'_>> {
         let mut found = self.claimed_issuers(claims);
-        let has_choice = rules >= JwtRules::BoundIssuer && found.len() > 1;
-        found.retain(|(name, _)| {
-            has_choice && !self.matching_bindings(name, claims, rules).is_empty()
-        });
+        let has_choice = found.len() > 1;
+        found.retain(|(name, _)| has_choice && !self.matching_bindings(name, claims).is_empty());
         one_per_url(found)
     }
 }

@@ -45,7 +45,6 @@ pub use certificate::Certificate;
 pub use file::{AuthError, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
 use index::{Principal, PrincipalId};
-pub use jwt::JwtRules;
 pub use last_use::{Expiring, ExpiringKind, LastUses};
 pub use password::{PASSWORD_MAX, PasswordHash};
 pub use port::Port;

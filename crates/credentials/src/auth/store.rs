@@ -10,7 +10,7 @@ use super::certificate::Nodes;
 use super::file::{AuthError, FileCredentials};
 use super::hosts::Hosts;
 use super::index::{Index, Logins, VersionedAccounts};
-use super::{Accounts, Hash, JwtRules, Requirement, Right};
+use super::{Accounts, Hash, Requirement, Right};
 
 /// All known tokens, roles and secrets.
 #[derive(Clone, Debug, Default)]
@@ -253,8 +253,8 @@ impl SharedAuthStore {
         self.current().warn();
     }
 
-    pub fn set_accounts(&self, version: u64, records: Accounts, jwt_rules: JwtRules) {
-        let accounts = Arc::new(VersionedAccounts::new(version, records, jwt_rules));
+    pub fn set_accounts(&self, version: u64, records: Accounts) {
+        let accounts = Arc::new(VersionedAccounts::new(version, records));
         self.modify(|store| {
             store.accounts = accounts;
             store.reindex();

@@ -8,8 +8,7 @@ use serde_json::Value;
 
 use super::jwt::{Jwt, JwtError, PublicKey, has_audience, subject};
 use super::{
-    Account, Accounts, AuthStore, Binding, Caller, Hash, Issuer, JwtRules, Permission, Right,
-    cover_together,
+    Account, Accounts, AuthStore, Binding, Caller, Hash, Issuer, Permission, Right, cover_together,
 };
 
 /// The most entries of each cache.
@@ -38,7 +37,7 @@ pub struct JwtLogin {
 
 #[derive(Debug)]
 struct VersionedGrant {
-    version: (u64, JwtRules),
+    version: u64,
     grant: Option<Arc<Grant>>,
 }
 
@@ -122,17 +121,13 @@ impl AuthStore {
 
     /// The signature is checked first, so that forged tokens reveal nothing about the bindings.
     fn verify(&self, jwt: &Jwt) -> Result<JwtLogin, JwtError> {
-        let rules = self.jwt_rules();
         let ((issuer_name, issuer), key) =
-            self.accounts().choose_issuer(&jwt.claims, rules, |(_, it)| signing_key(it, jwt))?;
+            self.accounts().choose_issuer(&jwt.claims, |(_, it)| signing_key(it, jwt))?;
         if !has_audience(&jwt.claims, &issuer.audience) {
             return Err(JwtError::Audience);
         }
-        let bindings = self.accounts().matching_bindings(issuer_name, &jwt.claims, rules);
+        let bindings = self.accounts().matching_bindings(issuer_name, &jwt.claims);
         let (name, _) = bindings.first().ok_or(JwtError::NoBinding)?;
-        if rules == JwtRules::Exclusive && bindings.len() > 1 {
-            return Err(JwtError::SeveralBindings);
-        }
         let author = author(&bindings, &jwt.claims);
         let grant = self.combine(issuer, &bindings);
         Ok(JwtLogin {
@@ -144,7 +139,7 @@ impl AuthStore {
             key: key_id(issuer, key),
             claims: jwt.claims.to_string().into(),
             latest: Mutex::new(VersionedGrant {
-                version: (self.accounts_version(), rules),
+                version: self.accounts_version(),
                 grant: Some(grant),
             }),
         })
@@ -152,7 +147,7 @@ impl AuthStore {
 
     /// What these accounts grant a token, which may have been verified with another version.
     pub(super) fn grant(&self, login: &JwtLogin) -> Option<Arc<Grant>> {
-        let version = (self.accounts_version(), self.jwt_rules());
+        let version = self.accounts_version();
         let mut latest = login.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if latest.version != version {
             *latest = VersionedGrant { version, grant: self.match_again(login) };
@@ -162,8 +157,8 @@ impl AuthStore {
 
     fn match_again(&self, login: &JwtLogin) -> Option<Arc<Grant>> {
         let claims: Value = serde_json::from_str(&login.claims).ok()?;
-        let (accounts, rules) = (self.accounts(), self.jwt_rules());
-        let chosen = accounts.choose_issuer(&claims, rules, |(name, _)| {
+        let accounts = self.accounts();
+        let chosen = accounts.choose_issuer(&claims, |(name, _)| {
             self.accounts
                 .verifier
                 .has_key(name, &login.key)
@@ -174,8 +169,7 @@ impl AuthStore {
         if !has_audience(&claims, &issuer.audience) {
             return None;
         }
-        let mut bindings = accounts.matching_bindings(issuer_name, &claims, rules);
-        bindings.retain(|(name, _)| rules >= JwtRules::Additive || **name == *login.name);
+        let bindings = accounts.matching_bindings(issuer_name, &claims);
         (!bindings.is_empty()).then(|| self.combine(issuer, &bindings))
     }
 

@@ -119,8 +119,7 @@ impl JoinRequest {
         Ok(remove.into_iter().chain(add).chain([JoinStep::Register(*id)]).collect())
     }
 
-    /// Lists the machine in the roster, and uses up the token. `signer` is this node's own key, if
-    /// the cluster's feature version has endorsements.
+    /// Lists the machine in the roster, and uses up the token. `signer` is this node's own key.
     pub fn register(
         &self,
         records: &mut Records,

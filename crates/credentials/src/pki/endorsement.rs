@@ -286,7 +286,7 @@ pub(crate) mod tests {
     fn a_chain_may_start_at_a_next_key_and_ends_with_the_rotation() {
         let (mut roster, _) = initial();
         let next = new_key();
-        roster.distribute(Authority::generate(None).unwrap().0, true);
+        roster.distribute(Authority::generate(None).unwrap().0);
         roster.publish_key(2, next.public());
         let own = roster.clone();
         let sender = add(&mut roster, &next);

@@ -27,7 +27,7 @@ pub struct Roster {
     pub members: BTreeMap<u64, Member>,
     /// The highest ID ever assigned. IDs are not reused.
     pub last_id: u64,
-    /// The rotation in progress also replaces the members' keys. Needs feature version 7.
+    /// The rotation in progress also replaces the members' keys. One that 0.3.0 began does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces_keys: bool,
     /// A copy of the stored setting `tls.extra_hosts`, which the leader maintains. Unlike a member's
@@ -37,7 +37,7 @@ pub struct Roster {
     /// For each cluster that this one has replaced, a proof that its CA has signed. Newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub succession: Vec<String>,
-    /// Who vouched for the keys that were added since the last CA rotation. Needs feature version 10.
+    /// Who vouched for the keys that were added since the last CA rotation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endorsements: Vec<Endorsement>,
 }
@@ -217,9 +217,9 @@ impl Roster {
     }
 
     /// Begins to distribute the next CA, or replaces one whose key was lost.
-    pub fn distribute(&mut self, next: Authority, replaces_keys: bool) {
+    pub fn distribute(&mut self, next: Authority) {
         self.rotation = Some(Rotation::Distributing(next));
-        self.replaces_keys |= replaces_keys;
+        self.replaces_keys = true;
         self.confirmed.clear();
     }
 

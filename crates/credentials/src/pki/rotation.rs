@@ -104,7 +104,8 @@ mod tests {
         match RotationStep::next(replicated, local) {
             RotationStep::Wait => {}
             RotationStep::CreateCa => {
-                replicated.distribute(Authority::generate(None).unwrap().0, replaces_keys);
+                replicated.distribute(Authority::generate(None).unwrap().0);
+                replicated.replaces_keys = replaces_keys;
             }
             RotationStep::PublishKey => {
                 let next = local.next_key.get_or_insert_with(new_key);
@@ -167,7 +168,8 @@ mod tests {
     fn a_voter_confirms_only_with_the_key_of_the_next_ca() {
         let mut local = LocalCredentials { has_ca_key: false, ..voter(2, new_key()) };
         let mut roster = roster_of(&[new_key(), local.key.clone()]).0;
-        roster.distribute(Authority::generate(None).unwrap().0, false);
+        roster.distribute(Authority::generate(None).unwrap().0);
+        roster.replaces_keys = false;
         assert_eq!(RotationStep::next(&roster, &local), RotationStep::Wait);
         local.is_voter = false;
         assert_eq!(RotationStep::next(&roster, &local), RotationStep::Confirm);

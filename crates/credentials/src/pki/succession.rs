@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::{PkiError, PrivateKey, Roster, SigningKey};
 
 /// Up to this many earlier clusters have a proof, and may have a second item, `PROOF@LAST_ENTRY`.
-/// The proofs come first, because release 0.5.0 reads only this many items.
+/// The proofs come first.
 const PROOFS_MAX: usize = 16;
 
 /// What a member learns from its cluster's successor.

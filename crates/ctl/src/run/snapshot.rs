@@ -21,7 +21,7 @@ const FILE: &str = "the fallback file";
 
 #[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct Snapshot {
-    /// `None` with nodes older than version 0.5.0.
+    /// `None` if the response did not name it.
     cluster: Option<String>,
     revision: u64,
     entries: Vec<Entry>,

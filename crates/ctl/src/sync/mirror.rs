@@ -140,7 +140,7 @@ impl Mirror {
         }
         match keys.cluster().zip(cluster.as_ref().and_then(|id| id.parse().ok())) {
             Some((new, old)) => !new.continues(&old),
-            // 0.4.0 names no cluster, but its revisions only grow. Its own manifests have neither.
+            // A manifest of 0.4.0 has neither a cluster nor a revision.
             None => *revision == 0 || keys.revision() < *revision,
         }
     }

@@ -36,7 +36,7 @@ function connectAlone(): void {
 function connectShared(): void {
   const rules = { createScriptURL: () => WORKER };
   const policy = typeof trustedTypes === "undefined" ? rules : trustedTypes.createPolicy("feed", rules);
-  // The name keeps it apart from the worker of a tab of version 0.1.0, which has other messages.
+  // Change the name with the messages, because an open tab may still run the previous worker.
   const worker = new SharedWorker(policy.createScriptURL(WORKER), { type: "module", name: "feed-2" });
   worker.addEventListener("error", connectAlone);
   connect(worker.port);

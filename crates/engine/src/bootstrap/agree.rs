@@ -27,7 +27,7 @@ pub enum BootstrapReply {
     Nothing(String),
     /// The member's state, before or after bootstrap.
     InitialMember(Box<InitialMember>),
-    /// The node has data but no bootstrap state: it joined later, or runs version 0.1.0.
+    /// The node has data but no bootstrap state: it joined later, or 0.1.0 wrote its data.
     Data,
 }
 

@@ -46,8 +46,7 @@ pub struct LeaderKnowledge<'a> {
     pub chain: Option<u64>,
     /// The member with this ID has responded within an election timeout.
     pub responds: bool,
-    /// `None` if the feature version does not record removals.
-    pub is_removed: Option<bool>,
+    pub is_removed: bool,
 }
 
 /// Why an applicant is not admitted.
@@ -58,8 +57,6 @@ pub enum Denial {
     Removed,
     #[error("the member with this node's ID still responds")]
     Responds,
-    #[error("new IDs can join once feature version 7 is active; see `mmapctl cluster upgrade`")]
-    NeedsUpgrade,
     /// The applicant should set its data aside and ask again.
     #[error("this node's data is that of a member that has been replaced")]
     Replaced,
@@ -100,11 +97,7 @@ impl Applicant {
             }
         }
         if !is_member {
-            return match leader.is_removed {
-                Some(false) => Ok(true),
-                Some(true) => Err(Denial::Removed),
-                None => Err(Denial::NeedsUpgrade),
-            };
+            return if leader.is_removed { Err(Denial::Removed) } else { Ok(true) };
         }
         if recorded == Some(&self.incarnation) {
             Ok(false)
@@ -133,7 +126,7 @@ mod tests {
             commit: 20,
             chain: Some(5),
             responds: false,
-            is_removed: Some(false),
+            is_removed: false,
         };
         for (id, incarnation, cluster, commit, chain, expected) in [
             (3, 31, 7, 21, 6, Ok(false)),

@@ -46,7 +46,7 @@ pub struct ReportedData {
     /// The clusters from which it was restored.
     #[serde(with = "super::cluster_number::list")]
     pub ancestors: Vec<ClusterId>,
-    /// The last restored entry of each ancestor. Release 0.5.0 does not report them.
+    /// The last restored entry of each ancestor.
     #[serde(default)]
     pub ancestor_entries: Vec<u64>,
     /// `None` if the node cannot start with these files.

@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Successor {
     pub member: SuccessorMember,
-    /// The last entry of the replaced cluster that it has recovered. Release 0.5.0 does not report it.
+    /// The last entry of the replaced cluster that it has recovered. A recovery by 0.5.0 did not record it.
     pub last_entry: Option<u64>,
 }
 

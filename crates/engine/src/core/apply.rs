@@ -115,8 +115,10 @@ impl<W> Core<W> {
         }
         self.advance_defrag();
         let applied = self.applied;
-        let ready = self.readable.extract_if(.., |(index, _)| *index <= applied);
-        actions.answers.extend(ready.map(|(_, waiter)| (waiter, Answer::Readable)));
+        let mut readable = std::mem::take(&mut self.readable);
+        let ready = readable.extract_if(.., |(index, _)| *index <= applied);
+        actions.answers.extend(ready.map(|(_, waiter)| (waiter, self.confirmed_read())));
+        self.readable = readable;
         Ok(())
     }
 

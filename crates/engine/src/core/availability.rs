@@ -35,34 +35,18 @@ impl<W> Core<W> {
         if self.lags_while_displaced() {
             return Some(Unavailable::FilesDisplaced);
         }
-        if self.is_behind_leader() {
-            return self.stalled_on().map(|resource| match resource {
-                Resource::Log => Unavailable::DiskStalled,
-                Resource::Database => Unavailable::DatabaseStalled,
-                Resource::Link => Unavailable::NoEntries,
-            });
+        if !self.is_behind_leader() {
+            return None;
         }
-        // Without reports, a stalled sync has to suffice. The ticks do not count the time for which
-        // the process was paused.
-        let is_stalled = self.syncing
-            && self.ticks - self.wrote_at_tick > timeout
-            && self.now.mono_us.saturating_sub(self.wrote_at_us) > STALL_US;
-        (is_stalled && self.follows() && !self.has_reports()).then_some(Unavailable::DiskStalled)
+        self.stalled_on().map(|resource| match resource {
+            Resource::Log => Unavailable::DiskStalled,
+            Resource::Database => Unavailable::DatabaseStalled,
+            Resource::Link => Unavailable::NoEntries,
+        })
     }
 
     pub(super) fn follows(&self) -> bool {
         self.raft.leader().is_some_and(|leader| leader != self.us.node)
-    }
-
-    /// Is this a leader whose new entries wait behind a stalled sync, such as that of a mark? They
-    /// reach no follower, so without reports it cannot find out whether the other disks work.
-    pub(super) fn blocks_writes(&self) -> bool {
-        self.raft.is_disk_stalled()
-            && !self.has_reports()
-            && self.syncing
-            && self.ticks - self.wrote_at_tick > u64::from(self.options.active_ticks / 2)
-            && self.raft.commit() >= self.log.written().index
-            && self.raft.most_caught_up().is_some()
     }
 
     /// Completes or fails requests that would otherwise block on this node. Runs at every tick.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Core;
 use raft::types::{Index, Membership, NodeId, Rules};
-use state::{ClusterEvent, EventKind, rules};
+use state::{ClusterEvent, EventKind};
 
 /// Who requested the entries that the leader is about to write.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl<W> Core<W> {
     pub(super) fn config_payload(&self, index: Index) -> Vec<u8> {
         let new = self.raft.membership_at(index);
         let detail = describe(self.raft.membership_at(index.prev()), new);
-        if detail.is_empty() || self.rules_after(index.prev()) < rules::EVENTS {
+        if detail.is_empty() {
             return wire::encode_membership(new);
         }
         let author = &self.authors.members;
@@ -33,9 +33,12 @@ impl<W> Core<W> {
     pub(super) fn rules_payload(&self, next: Rules) -> Vec<u8> {
         let mut payload = next.encode().to_vec();
         let active = self.rules_after(self.raft.last().index);
-        let is_new_cluster = active == Rules::FIRST && self.db.state().revision == 0;
-        if next >= rules::EVENTS && !is_new_cluster {
-            let is_requested = self.ticks < self.authors.upgrade_until;
+        let is_requested = self.ticks < self.authors.upgrade_until;
+        // A first leader begins with the floor if it has not heard all members yet.
+        let is_first_leader = self.raft.terms().at(Index(1)) == Some(self.raft.term());
+        let is_new_cluster = (active == Rules::FIRST && self.db.state().revision == 0)
+            || (is_first_leader && !is_requested);
+        if !is_new_cluster {
             let author = if is_requested { &self.authors.upgrade } else { "" };
             let detail = format!("activated feature version {next} (was {active})");
             let event = ClusterEvent::new(EventKind::Upgraded, self.now.wall_ms, author, &detail);

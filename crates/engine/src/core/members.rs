@@ -14,8 +14,8 @@ use crate::bootstrap::{Applicant, LeaderKnowledge};
 use crate::membership::{MemberChange, MembershipError};
 use crate::messages::Actions;
 use raft::message::{Input, Message};
-use raft::types::{Index, LogId, Membership, NodeId, Rules};
-use state::{View, rules};
+use raft::types::{Index, LogId, Membership, NodeId};
+use state::View;
 use store::{StoreError, unless_full};
 use wire::{Content, Maintenance, Packet};
 
@@ -79,6 +79,7 @@ impl<W> Core<W> {
         let state = self.db.state();
         // The database must show every removal.
         let is_settled = !self.is_rebuilding()
+            && !self.is_below_floor()
             && state.applied.term == self.raft.term()
             && self.raft.membership() == self.raft.membership_at(self.applied)
             && !current.is_joint();
@@ -96,7 +97,7 @@ impl<W> Core<W> {
             commit: self.raft.commit().0,
             chain: applicant.data.as_ref().and_then(|data| self.log.chain_at(Index(data.commit))),
             responds: self.raft.is_heard(id),
-            is_removed: (state.rules >= rules::ADMISSIONS).then_some(is_removed),
+            is_removed,
         };
         if applicant.judge(&leader)? { Ok(()) } else { Err(MembershipError::Unchanged) }
     }
@@ -219,8 +220,8 @@ impl<W> Core<W> {
         }
         let (has_moved, is_voter) =
             (self.address(us) != stored, self.raft.membership().is_voter(us));
-        for to in self.others() {
-            if has_moved || !is_voter && self.known_rules(to) != Some(Rules::FIRST) {
+        if has_moved || !is_voter {
+            for to in self.others() {
                 actions.packets.push(self.maintenance_packet(to, Maintenance::Here, Vec::new()));
             }
         }

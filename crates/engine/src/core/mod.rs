@@ -84,6 +84,7 @@ use page_job::PagesFor;
 use page_reads::PageReads;
 use ready::Readiness;
 use repair::Health;
+pub use rules::WAYS_TO_UPGRADE;
 use silence::Silence;
 use snapshot_transfers::SnapshotTransfers;
 
@@ -251,7 +252,8 @@ fn last_entry_time(log: &Log, db: &Db) -> (Term, u64) {
 impl<W> Core<W> {
     /// Makes a node from files that [`super::open()`] has opened and made consistent.
     pub fn new(parts: Parts, options: CoreOptions) -> Self {
-        let Parts { us, raft, log, db, disk, lost } = parts;
+        let Parts { us, mut raft, log, db, disk, lost } = parts;
+        raft.leave_stalls_to_driver();
         let stateless = db.state().applied.index.next() < log.first();
         let applied = db.state().applied.index.max(log.first().prev());
         // A database that is being rebuilt must not answer reads before it has caught up with the
@@ -721,9 +723,6 @@ impl<W> Core<W> {
                 let round_trips = self.round_trips.entry(envelope.to).or_default();
                 round_trips.sent((envelope.term, read_seq), self.now.mono_us);
             }
-            if !self.understands(&envelope) {
-                continue;
-            }
             let report = self.report_for(&envelope);
             actions.packets.push(self.outgoing(&envelope, report.as_ref()));
         }
@@ -742,7 +741,7 @@ impl<W> Core<W> {
             let waiters = self.reads.remove(&token).into_iter().flatten();
             match outcome {
                 ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
-                    actions.answers.extend(waiters.map(|it| (it, Answer::Readable)));
+                    actions.answers.extend(waiters.map(|it| (it, self.confirmed_read())));
                 }
                 ReadOutcome::At(index) => self.readable.extend(waiters.map(|it| (index, it))),
                 ReadOutcome::Refused(leader) => {
@@ -825,7 +824,10 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.note_rules(&packet, actions);
-        let wire::Packet { from, rules, content, clocks, report, frames, .. } = packet;
+        if packet.rules < self.floor() {
+            return Ok(());
+        }
+        let wire::Packet { from, content, clocks, report, frames, .. } = packet;
         let mut envelope = match content {
             wire::Content::Protocol(envelope) => envelope,
             wire::Content::Maintenance(message) => {
@@ -874,14 +876,6 @@ impl<W> Core<W> {
             return Ok(());
         }
         telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
-        // A 0.1.0 leader does not send `Acknowledged`. Derive it from the heartbeat, unless that
-        // was meant for a previous incarnation of this node.
-        if rules == Rules::FIRST
-            && self.raft.membership().knows(self.us.node, self.us.incarnation)
-            && let Some(unsaid) = self.raft.unsaid(&envelope)
-        {
-            self.step_raft(Input::Receive(unsaid), actions)?;
-        }
         self.step_raft_with(Input::Receive(envelope), &frames, (EntryKind::Noop, &[]), actions)
     }
 

@@ -41,7 +41,10 @@ impl<W> Core<W> {
     /// reach the leader's commit index. Later it may lag, for example behind a checkpoint, up to
     /// the alarm threshold.
     pub fn keeps_up(&self) -> bool {
-        self.readiness.is_ready && self.apply_lag() < APPLY_LAG_MAX && !self.is_rebuilding()
+        self.readiness.is_ready
+            && self.apply_lag() < APPLY_LAG_MAX
+            && !self.is_rebuilding()
+            && !self.is_below_floor()
     }
 
     /// Ticks until the next probe read.

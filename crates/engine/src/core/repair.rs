@@ -256,7 +256,6 @@ impl<W> Core<W> {
             unfit_to_lead: self.log.damaged().is_some()
                 || self.ending.is_some()
                 || self.is_unfit_while_displaced()
-                || self.blocks_writes()
                 || self.has_no_data(),
             lacks_state: self.health.rebuild_to.is_some(),
             is_stuck: self.is_stuck() || self.progress.is_stopping,

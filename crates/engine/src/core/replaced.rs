@@ -21,7 +21,7 @@ use super::ending::{Cause, Ending};
 use crate::data_dir::Marker;
 use crate::messages::{Actions, Replaced};
 use raft::message::EntryRun;
-use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
+use raft::types::{Index, LogId, Membership, NodeId, Term};
 use state::Landmarks;
 use store::disk::marker::read_marker;
 use store::log::frame::Verified;
@@ -168,14 +168,8 @@ impl<W> Core<W> {
     pub(super) fn report_replaced(&self, actions: &mut Actions<W>) {
         let Some(Replaced { first, last, .. }) = self.own_replaced() else { return };
         for to in self.others() {
-            // Nodes of version 0.1.0 do not know this message and would close the stream.
-            if self.known_rules(to) != Some(Rules::FIRST) {
-                actions.packets.push(self.maintenance_packet(
-                    to,
-                    Maintenance::Replaced { first, last },
-                    Vec::new(),
-                ));
-            }
+            let report = Maintenance::Replaced { first, last };
+            actions.packets.push(self.maintenance_packet(to, report, Vec::new()));
         }
     }
 

@@ -208,7 +208,7 @@ impl<W> Core<W> {
             | Message::ReadIndexReply { .. } => Channel::Control,
         };
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
-        let head = if is_heartbeat && self.is_newer_than_first(envelope.to) {
+        let head = if is_heartbeat {
             let clocks = Clocks { time_ms: self.clock.counted_ms(), wall_ms: self.now.wall_ms };
             wire::encode_heartbeat(self.us, envelope, clocks, report)
         } else if let Some(report) = report {

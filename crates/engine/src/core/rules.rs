@@ -12,8 +12,13 @@
 //! needs. Before a node writes the entry to its log, its database records that older binaries must
 //! not open it.
 //!
-//! A node that *holds* an upgrade announces its cluster's active rules, so no newer ones begin, even
-//! if the hold spans several releases. In a new cluster it announces those of the previous release.
+//! The rules of the previous release are the *floor*. A node replays entries under older rules, but
+//! serves nothing under them, so that no handler has to know them. A leader below the floor begins it
+//! with its first entry. It cannot wait for absent members, because a cluster that has lost one could
+//! then neither serve nor remove it. Instead, a node drops the packets of binaries that do not know
+//! the floor, so the majority that has elected it does.
+//!
+//! A node that *holds* an upgrade announces the floor, so no newer rules begin.
 //! To finalize the upgrade, an operator has all members announce what they really know, for a short
 //! time. So a failed attempt leaves the hold in place, and a successful one needs no other record
 //! than the entry that begins the rules.
@@ -21,10 +26,11 @@
 use std::collections::BTreeMap;
 
 use super::Core;
-use crate::messages::Actions;
+use crate::messages::{Actions, Answer};
 use crate::open::refuse_newer;
 use raft::message::Replicate;
 use raft::types::{EntryKind, Index, NodeId, Rules};
+use state::PREVIOUS_RULES;
 use store::StoreError;
 use wire::{Maintenance, Packet};
 
@@ -34,27 +40,37 @@ pub(super) type MemberRules = BTreeMap<NodeId, Rules>;
 /// For how many ticks a held node announces the newest rules after a request to finalize.
 const FINALIZE_TICKS: u64 = 40;
 
+/// What to do about members or data below the floor.
+pub const WAYS_TO_UPGRADE: &str = "first upgrade all members to 0.8.0, finalize a held upgrade, and \
+    start or remove absent members; or take a backup, stop all members, and start them with this \
+    release, without cluster.hold_upgrade";
+
 /// An upgrade that this node holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
-    /// The rules of the previous release. Newer ones end the hold.
-    previous: Rules,
-    /// The newest rules that the cluster is known to have begun.
-    begun: Rules,
     /// Until this tick, the node announces the newest rules it supports instead.
     lifted_until: u64,
 }
 
-impl Hold {
-    fn announced(self) -> Rules {
-        if self.begun == Rules::FIRST { self.previous } else { self.begun }
-    }
-}
-
 impl<W> Core<W> {
-    /// Holds the upgrade until an operator finalizes it, unless rules after `previous` have begun.
-    pub fn hold_upgrade(&mut self, previous: Rules) {
-        self.hold = Some(Hold { previous, begun: Rules::FIRST, lifted_until: 0 });
+    /// The oldest rules under which this node serves. The older binaries of the simulator have none.
+    pub(super) fn floor(&self) -> Rules {
+        if self.program_rules > PREVIOUS_RULES { PREVIOUS_RULES } else { Rules::FIRST }
+    }
+
+    pub(super) fn is_below_floor(&self) -> bool {
+        self.db.state().rules < self.floor()
+    }
+
+    /// The answer to a read whose index is applied. A leader of the previous release can confirm
+    /// reads under any rules.
+    pub(super) fn confirmed_read(&self) -> Answer {
+        if self.is_below_floor() { Answer::NotReadable(None) } else { Answer::Readable }
+    }
+
+    /// Holds the upgrade until an operator finalizes it, unless rules after the floor have begun.
+    pub fn hold_upgrade(&mut self) {
+        self.hold = Some(Hold { lifted_until: 0 });
         self.announce_rules();
     }
 
@@ -84,16 +100,14 @@ impl<W> Core<W> {
     /// Handles the notice that the cluster has begun rules that this node has not announced.
     pub(super) fn adopt_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
         refuse_newer(rules, self.program_rules, "the cluster")?;
-        self.advance_hold(rules);
+        self.end_hold_after(rules);
         self.announce_rules();
         Ok(())
     }
 
-    /// Moves the hold to rules that the cluster has begun, or ends it.
-    fn advance_hold(&mut self, begun: Rules) {
-        self.hold.take_if(|hold| hold.previous < begun);
-        if let Some(hold) = &mut self.hold {
-            hold.begun = hold.begun.max(begun);
+    fn end_hold_after(&mut self, begun: Rules) {
+        if begun > PREVIOUS_RULES {
+            self.hold = None;
         }
     }
 
@@ -102,9 +116,9 @@ impl<W> Core<W> {
         // A database that is being rebuilt from the log has not promised the log's rules yet.
         let logged = self.log.rules().values().next_back().copied().unwrap_or_default();
         let begun = self.db.promised().max(self.db.state().rules).max(logged);
-        self.advance_hold(begun);
-        let hold = self.hold.filter(|hold| self.ticks >= hold.lifted_until);
-        self.us.rules = hold.map_or(self.program_rules, Hold::announced);
+        self.end_hold_after(begun);
+        let is_held = self.hold.is_some_and(|hold| self.ticks >= hold.lifted_until);
+        self.us.rules = if is_held { PREVIOUS_RULES } else { self.program_rules };
     }
 
     /// The newest rules that a member's binary knows; `None` if no packet came from it yet.
@@ -114,8 +128,7 @@ impl<W> Core<W> {
     }
 
     /// Records which rules the sender of a packet knows. A member that is too old to follow is
-    /// notified why it gets no entries, unless it runs version 0.1.0, which would not understand
-    /// that.
+    /// notified why it gets no entries. That makes it exit, or lift its hold.
     pub(super) fn note_rules(&mut self, packet: &Packet, actions: &mut Actions<W>) {
         let (from, rules) = (packet.from, packet.rules);
         // Every packet carries them, but they hardly ever change.
@@ -124,9 +137,18 @@ impl<W> Core<W> {
                 return;
             }
             self.member_rules.insert(from, rules);
+            if rules < self.floor() {
+                telemetry::log!(
+                    WARN,
+                    "ignoring node {}, which announces feature version {rules}; this release needs \
+                     {PREVIOUS_RULES}: {WAYS_TO_UPGRADE}",
+                    from.0
+                );
+            }
         }
+        // Below the floor, the old members may still be the ones that serve.
         let needed = self.db.state().rules;
-        if rules > Rules::FIRST && rules < needed && self.incarnations.notified.insert(from) {
+        if rules < needed && !self.is_below_floor() && self.incarnations.notified.insert(from) {
             actions.packets.push(self.maintenance_packet(
                 from,
                 Maintenance::Outdated { rules: needed },
@@ -174,7 +196,7 @@ impl<W> Core<W> {
             self.known_rules(id).or(has_run.then_some(Rules::FIRST))
         });
         let known_by_all = known.min().unwrap_or_default().min(self.us.rules);
-        (known_by_all > now).then_some(known_by_all)
+        Some(known_by_all.max(self.floor())).filter(|next| *next > now)
     }
 
     /// Begins the next rules when all members know them.

@@ -140,7 +140,8 @@ impl<W> Core<W> {
         // An earlier leader's entries may already remove the data that is due. Waiting for clients'
         // entries too would let them starve the sweeps.
         let has_inherited = self.can_apply() && self.db.state().applied.term < self.raft.term();
-        if self.applied < self.sweep_state.proposed || has_inherited || self.is_rebuilding() {
+        let is_not_ready = self.is_rebuilding() || self.is_below_floor();
+        if self.applied < self.sweep_state.proposed || has_inherited || is_not_ready {
             return Ok(());
         }
         self.sweep_state.more = false;
@@ -156,8 +157,7 @@ impl<W> Core<W> {
                 );
             }
         }
-        let rules = self.db.state().rules;
-        let young = (age_us > 0 && rules >= rules::HISTORY_AGE).then_some(young);
+        let young = (age_us > 0).then_some(young);
         // Clients that had no leader get time to renew their leases.
         let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
         let idempotency_min_ms = self.outcome_min_ms();
@@ -180,8 +180,7 @@ impl<W> Core<W> {
             Err(error) => return Err(error),
         };
         // If the protocol rejects it now, the next tick tries again.
-        let wall_ms = if rules >= rules::TIME_AND_OWNER { self.now.wall_ms } else { 0 };
-        let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
+        let request = Request { wall_ms: self.now.wall_ms, ..Command::Sweep(sweep).into() };
         if !self.has_pages_of_sweep(&request, now_ms, actions) {
             return Ok(());
         }

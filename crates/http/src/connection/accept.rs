@@ -125,7 +125,6 @@ async fn accept_loop(
         let (routes, http, settings, identity) =
             (routes.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let (access, tls) = (credentials.access.clone(), tls.clone());
-        let members_use_alpn = (acceptor.members_use_alpn)();
         let connection = Arc::clone(&permit.connection);
         let (mut stops, mut availability) = (stopping.clone(), acceptor.availability.clone());
         let handshakes = handshakes.clone().filter(|_| identity.is_some());
@@ -148,7 +147,7 @@ async fn accept_loop(
             let is_node = port != Port::Client
                 && certificate.as_ref().is_some_and(|it| access.current().is_node(it));
             // A client may use a node's certificate, and without `tls.names` every certificate is one.
-            let is_member = is_node && (stream.has_node_alpn || !members_use_alpn);
+            let is_member = is_node && stream.has_node_alpn;
             let validity = identity
                 .map(|it| Validity::new(tls, it, &stream, certificate.as_deref(), is_member));
             if validity.as_ref().is_some_and(|it| it.has_expired()) {
@@ -215,7 +214,6 @@ async fn accept_loop(
                 let source = Source {
                     port,
                     has_member_address: acceptor.members.contains(remote.ip()),
-                    members_use_alpn,
                     unknown_nodes: Arc::clone(&unknown_nodes),
                 };
                 let mut stopping = stopping.clone();
@@ -281,8 +279,6 @@ pub struct ConnectionAcceptor {
     table: Arc<Table>,
     addresses: PerAddress,
     pub members: MemberAddresses,
-    /// Whether all members identify their TLS connections with an ALPN name.
-    pub members_use_alpn: Box<dyn Fn() -> bool + Send + Sync>,
     /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
     /// their connection, even if all calls fail.
     pub availability: watch::Receiver<Option<Unavailable>>,
@@ -299,7 +295,6 @@ impl ConnectionAcceptor {
         Self {
             table: Table::new(limits.connections, limits.header_bytes, memory),
             members: MemberAddresses::default(),
-            members_use_alpn: Box::new(|| false),
             availability: watch::channel(None).1,
             pacer: Pacer::default(),
             addresses: PerAddress::new(limits.connections_per_address),

@@ -31,8 +31,6 @@ pub(super) enum Origin {
 pub(super) struct Source {
     pub(super) port: Port,
     pub(super) has_member_address: bool,
-    /// Members of older releases do not offer [`NODE_ALPN`].
-    pub(super) members_use_alpn: bool,
     pub(super) unknown_nodes: Arc<Semaphore>,
 }
 
@@ -56,7 +54,7 @@ impl Source {
         }
         // The result only selects a thread, so a search is enough.
         let claims_node = self.port == Port::Peer || memmem::find(first, NODE_ALPN).is_some();
-        if self.has_member_address && (claims_node || !self.members_use_alpn) {
+        if self.has_member_address && claims_node {
             Origin::Node(None)
         } else if claims_node && let Ok(permit) = self.unknown_nodes.clone().try_acquire_owned() {
             Origin::Node(Some(permit))
@@ -73,9 +71,9 @@ mod tests {
     const CLIENT: &[u8] = b"\x16\x03\x01 mmapd-node-0.example \x02h2\x08http/1.1";
     const NODE: &[u8] = b"\x16\x03\x01 \x08http/1.1\x0cmmapd/peer-1";
 
-    fn source(port: Port, has_member_address: bool, members_use_alpn: bool) -> Source {
+    fn source(port: Port, has_member_address: bool) -> Source {
         let unknown_nodes = Arc::new(Semaphore::new(1));
-        Source { port, has_member_address, members_use_alpn, unknown_nodes }
+        Source { port, has_member_address, unknown_nodes }
     }
 
     fn is_node(source: &Source, first: &[u8]) -> bool {
@@ -83,18 +81,16 @@ mod tests {
     }
 
     #[test]
-    fn the_address_decides_only_while_older_members_may_exist() {
-        let current = source(Port::Shared, true, true);
+    fn a_members_address_is_not_enough() {
+        let current = source(Port::Shared, true);
         assert!(is_node(&current, NODE) && !is_node(&current, CLIENT) && !is_node(&current, b""));
-        assert!(is_node(&source(Port::Shared, true, false), CLIENT));
-        assert!(!is_node(&source(Port::Shared, false, false), CLIENT));
-        assert!(is_node(&source(Port::Peer, true, true), CLIENT));
-        assert!(!is_node(&source(Port::Client, true, true), NODE));
+        assert!(is_node(&source(Port::Peer, true), CLIENT));
+        assert!(!is_node(&source(Port::Client, true), NODE));
     }
 
     #[test]
     fn unknown_addresses_get_a_limited_number_of_node_connections() {
-        let unknown = source(Port::Shared, false, true);
+        let unknown = source(Port::Shared, false);
         let first = unknown.classify(NODE);
         assert!(matches!(first, Origin::Node(Some(_))) && !is_node(&unknown, NODE));
         drop(first);

@@ -77,7 +77,9 @@ fn stalled_leader_steps_down_unless_its_driver_judges_stalls() {
     for does_judge in [false, true] {
         let mut node = One::new(3, 1, &[]);
         node.elect(3);
-        node.host.raft.leave_stalls_to_driver(does_judge);
+        if does_judge {
+            node.host.raft.leave_stalls_to_driver();
+        }
         node.step_without_sync(Input::Propose { sizes: vec![8] }, &payloads(&[7]));
         for _ in 0..timeouts(3) {
             for from in [2, 3] {

@@ -317,7 +317,7 @@ fn what_another_life_acknowledged_is_not_missed() {
     assert!(one.host.raft.is_amnesiac(), "it does not know its own life");
 }
 
-/// Leaders of version 0.1.0 do not say what a node had acknowledged.
+/// The leaders in `tests/difftest` do not say what a node had acknowledged.
 #[test]
 fn a_commit_index_beyond_the_log_tells_what_was_acknowledged() {
     let one = One::new(3, 1, &[1, 1]);

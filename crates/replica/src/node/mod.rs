@@ -36,7 +36,8 @@ pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
     OpenOptions, Outgoing, Parts, RENEWALS_MAX, RenewalBatch, Replaced, SnapshotTransfer,
-    Unavailable, WriteError, count_voters, node_ids, open, peak_dirty_bytes,
+    Unavailable, WAYS_TO_UPGRADE, WriteError, count_voters, membership_of, node_ids, open,
+    peak_dirty_bytes,
 };
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
@@ -172,7 +173,7 @@ impl Node {
             StoreError::io("create the HTTP client of", "peers")(std::io::Error::other(error))
         })?;
         if config.cluster.hold_upgrade {
-            core.hold_upgrade(state::PREVIOUS_RULES);
+            core.hold_upgrade();
             log_hold(core.holds_upgrade());
         }
         let (leader_sender, leader) = sync::watch::channel(core.raft().leader());

@@ -5,11 +5,11 @@ use std::time::Duration;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::Dialer;
 use super::dialer::{builder, describe};
-use api::answers::StatusBody;
 use credentials::Credentials;
 use credentials::pki::{Roster, Succession};
 
@@ -26,12 +26,21 @@ pub enum Inquired<T> {
     Silent(String),
 }
 
+/// The part of a status that every release has. A recovery must find an old member of any release.
+#[derive(Clone, Debug, Deserialize)]
+pub struct RunningNode {
+    pub cluster_id: String,
+    pub term: u64,
+    pub last_log_index: u64,
+    pub leader: Option<u64>,
+}
+
 /// Requests a node's status as one of its peers.
 pub async fn status_as_peer(
     url: &str,
     credentials: &Credentials,
     timeout: Duration,
-) -> Inquired<StatusBody> {
+) -> Inquired<RunningNode> {
     match Dialer::new(credentials) {
         Ok(dialer) => fetch(dialer.request(Method::GET, format!("{url}/v1/status")), timeout).await,
         Err(error) => Inquired::Silent(describe(&error)),
@@ -43,7 +52,7 @@ pub async fn status_as_stranger(
     url: &str,
     roster: &Roster,
     timeout: Duration,
-) -> Inquired<StatusBody> {
+) -> Inquired<RunningNode> {
     fetch_as_stranger(&format!("{url}/v1/status"), roster, timeout).await
 }
 

@@ -19,7 +19,6 @@ mod bootstrap;
 mod connection;
 mod dialer;
 mod forward;
-mod handover;
 mod identify;
 pub mod inquiry;
 mod join;
@@ -43,7 +42,6 @@ use tokio::sync::mpsc;
 pub use bootstrap::{Asked, BootstrapClient, JoinOutcome};
 pub use engine::{Channel, TransferError, WriteReceipt};
 pub use forward::{ForwardPermit, RelayError, Relayed, decode_forwarded};
-pub use handover::{decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
 pub use process::{PROCESS, refusal_headers, refusal_in};
@@ -140,14 +138,12 @@ const SENDER_URL: &str = "mmapd-sender-url";
 const SENDER_VERSION: &str = "mmapd-sender-version";
 /// Longest accepted version of a sender's program.
 const VERSION_MAX: usize = 64;
-/// The version to assume for senders that do not name theirs. Later versions always do.
-const ASSUMED_VERSION: &str = "0.1.0";
 
 /// What a peer says about itself.
 #[derive(Clone, Debug)]
 pub struct Sender {
     pub url: Option<String>,
-    pub version: String,
+    pub version: Option<String>,
     pub process: Option<Process>,
     pub roster_version: Option<u64>,
 }
@@ -160,7 +156,7 @@ impl Sender {
         let is_short = |version: &&str| version.len() <= VERSION_MAX;
         Self {
             url: header(SENDER_URL).filter(is_valid).map(str::to_owned),
-            version: header(SENDER_VERSION).filter(is_short).unwrap_or(ASSUMED_VERSION).to_owned(),
+            version: header(SENDER_VERSION).filter(is_short).map(str::to_owned),
             process: process::process_in(headers),
             roster_version: roster::roster_version_in(headers),
         }
@@ -284,7 +280,7 @@ impl Peers {
             self.add(id, &url);
         }
         let mut versions = self.inner.versions.write().unwrap_or_else(PoisonError::into_inner);
-        versions.insert(id, version);
+        versions.extend(version.map(|version| (id, version)));
     }
 
     /// The mmapd version that a peer sent last.

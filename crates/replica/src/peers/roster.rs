@@ -9,7 +9,7 @@ pub(super) fn roster_version_in(headers: &HeaderMap) -> Option<u64> {
     headers.get(ROSTER)?.to_str().ok()?.parse().ok()
 }
 
-/// Explains a peer's 401. Releases before 0.7.0 and other clusters name no version.
+/// Explains a peer's 401. Other clusters name no version.
 pub(super) fn explain_rejection(own: u64, theirs: Option<u64>) -> String {
     let copy = "stop it, replace its tls/roster.json with this node's, and start it";
     let versions = |theirs| format!("its roster has version {theirs}, and this node's has {own}");

@@ -22,7 +22,7 @@ use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
 use replica::node::backup::Description;
 use replica::node::{Consistency, RELAYED};
-use service::peer_requests::{ArchivesRequest, BackupsRequest, Failure, PeerRequest, ask};
+use service::peer_requests::{ArchivesRequest, BackupsRequest, PeerRequest, ask};
 use service::reads::ReadOptions;
 use service::{ApiError, Operation, RequestContext, backups};
 
@@ -105,7 +105,7 @@ pub(crate) async fn status(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<BackupsBody>, HttpError> {
-    from_leader(&context, request, &BackupsRequest, None, || context.archiver.status()).await
+    from_leader(&context, request, &BackupsRequest, || context.archiver.status()).await
 }
 
 /// Archives at the backup URL
@@ -123,18 +123,14 @@ pub(crate) async fn archives(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<Archives>, HttpError> {
-    let if_unknown = Some(Archives::default());
-    from_leader(&context, request, &ArchivesRequest, if_unknown, || context.archiver.archives())
-        .await
+    from_leader(&context, request, &ArchivesRequest, || context.archiver.archives()).await
 }
 
-/// Responds with `local` on the leader. A follower sends `relayed` to the leader, and responds with
-/// `if_unknown` if the leader's release lacks the route.
+/// Responds with `local` on the leader. A follower sends `relayed` to the leader.
 async fn from_leader<R: PeerRequest>(
     context: &RequestContext,
     request: Request,
     relayed: &R,
-    if_unknown: Option<R::Response>,
     local: impl FnOnce() -> R::Response,
 ) -> Result<Json<R::Response>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
@@ -146,11 +142,7 @@ async fn from_leader<R: PeerRequest>(
     let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
     let not_reported = ApiError::NoLeader("the leader did not report its backups");
     let Some(leader) = leader else { return Err(not_reported.into()) };
-    let response = match ask(context, leader, relayed).await {
-        Err(Failure::Undecodable(400..500)) => if_unknown,
-        response => response.ok(),
-    };
-    response.map(Json).ok_or(HttpError(not_reported))
+    ask(context, leader, relayed).await.map(Json).or(Err(HttpError(not_reported)))
 }
 
 /// Take a full backup now
@@ -162,7 +154,7 @@ async fn from_leader<R: PeerRequest>(
     params(Waiting),
     responses(
         (status = 202, body = BackupRequested, description = "the request is stored"),
-        (status = 422, description = "`unprocessable`: continuous backups are disabled, or an upgrade is held"),
+        (status = 422, description = "`unprocessable`: continuous backups are disabled"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),

@@ -59,7 +59,6 @@ fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBo
     request_body = NewJoinToken,
     responses(
         (status = 201, body = JoinTokenBody, description = "the new token"),
-        (status = 409, description = "`conflict`: the CA is being rotated, and a node of version 0.3.0 handles the request"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
     ),
 )]

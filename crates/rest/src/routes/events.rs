@@ -37,7 +37,7 @@ parameters! {
 
 /// List the cluster's events
 ///
-/// From feature version 8 on, the cluster keeps its last 1,000 events. The newest open incident of
+/// The cluster keeps its last 1,000 events. The newest open incident of
 /// each kind is returned even if it is beyond the limit.
 ///
 /// From version 9 on, it also keeps the last 1,000 changes of accounts. Their details need `operate`,

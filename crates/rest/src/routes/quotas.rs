@@ -79,7 +79,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     request_body(content = StorageLimits, content_type = "application/json"),
     responses(
         (status = 200, body = QuotaChanged, description = "the quota is set"),
-        (status = 422, description = "`unprocessable`: no limit, an overlong prefix, too many quotas, or an unfinished upgrade"),
+        (status = 422, description = "`unprocessable`: no limit, an overlong prefix, or too many quotas"),
     ),
 )]
 pub(crate) async fn set_storage(context: RequestContext, request: Request) -> Changed {
@@ -99,7 +99,7 @@ pub(crate) async fn set_storage(context: RequestContext, request: Request) -> Ch
     params(QuotaPrefix, Waiting),
     responses(
         (status = 200, body = QuotaChanged, description = "the prefix has no quota now"),
-        (status = 422, description = "`unprocessable`: an overlong prefix, or an unfinished upgrade"),
+        (status = 422, description = "`unprocessable`: an overlong prefix"),
     ),
 )]
 pub(crate) async fn remove_storage(context: RequestContext, request: Request) -> Changed {
@@ -117,7 +117,7 @@ pub(crate) async fn remove_storage(context: RequestContext, request: Request) ->
     request_body(content = RateLimits, content_type = "application/json"),
     responses(
         (status = 200, body = QuotaChanged, description = "the quota is set"),
-        (status = 422, description = "`unprocessable`: no limit, a rate of 0, an invalid owner, too many quotas, or an unfinished upgrade"),
+        (status = 422, description = "`unprocessable`: no limit, a rate of 0, an invalid owner, or too many quotas"),
     ),
 )]
 pub(crate) async fn set_rates(context: RequestContext, request: Request) -> Changed {
@@ -134,7 +134,7 @@ pub(crate) async fn set_rates(context: RequestContext, request: Request) -> Chan
     params(QuotaOwner, Waiting),
     responses(
         (status = 200, body = QuotaChanged, description = "the owner has no quota now"),
-        (status = 422, description = "`unprocessable`: an invalid owner, or an unfinished upgrade"),
+        (status = 422, description = "`unprocessable`: an invalid owner"),
     ),
 )]
 pub(crate) async fn remove_rates(context: RequestContext, request: Request) -> Changed {

@@ -30,7 +30,6 @@ pub(crate) fn routes() -> Vec<Declared> {
         routes!(reach),
         routes!(snapshot),
         routes!(propose),
-        routes!(handover),
         routes!(keys),
         routes!(backup_probe),
         routes!(bootstrap::initial_member),
@@ -191,25 +190,6 @@ pub(crate) async fn process(
         node.note_duplicate(sender(&context, headers), refusal, context.origin.address);
     }
     Ok((StatusCode::NO_CONTENT, [(PROCESS, node.process()?.to_string())]).into_response())
-}
-
-/// A wish to move leadership, forwarded by a follower
-#[utoipa::path(
-    post, path = "/v1/raft/handover", operation_id = "raftHandover", tag = "raft (internal)",
-    request_body(content = RawValue, content_type = "application/octet-stream"),
-    responses(
-        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the new leader, or the reason why leadership did not move"),
-        (status = 503, description = "`draining`"),
-    ),
-)]
-pub(crate) async fn handover(
-    context: RequestContext,
-    request: Request,
-) -> Result<Response, HttpError> {
-    let node = context.allow_peer()?;
-    let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
-    Ok(node.peer_handover(body).await?.into_response())
 }
 
 /// Keys of a damaged database

@@ -68,7 +68,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     responses(
         (status = 200, body = Settings, description = "the cluster settings after the change"),
         (status = 409, description = "`conflict`: another request changed the backup settings meanwhile"),
-        (status = 422, description = "`unprocessable`: not a cluster setting, an invalid value, or an unfinished upgrade"),
+        (status = 422, description = "`unprocessable`: not a cluster setting, or an invalid value"),
         (status = 429, description = "`overloaded`"),
     ),
 )]

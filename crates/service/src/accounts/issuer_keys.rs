@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{jwks, update};
 use crate::key_fetches::{FETCH_WAIT, FetchReport, FetchRequest, FetchResponse, RefreshError};
 use crate::{ApiError, RequestContext};
-use credentials::auth::{Issuer, JwtRules};
+use credentials::auth::Issuer;
 use replica::node::{Consistency, NodeId};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -71,9 +71,6 @@ async fn refresh(
     };
     let keys =
         jwks::fetch(&context.config.auth, iss, source).await.map_err(RefreshError::Failed)?;
-    if keys.is_empty() && context.access.current().jwt_rules() == JwtRules::Exclusive {
-        return Err(RefreshError::Failed(UNSUPPORTED.into()));
-    }
     if keys != issuer.keys {
         before_change.await;
         let is_stored = update(&context.handle, timeout, |all| {

@@ -12,10 +12,8 @@ use crate::admission::{self, Class, Tenant};
 use crate::{ApiError, RequestContext};
 use api::jwt::{BindingSpec, IssuerSpec};
 use credentials::auth::jwt::{Jwt, JwtError, parse_keys};
-use credentials::auth::{Binding, Caller, Hash, Issuer, JwtRules, KeySource, Kind};
-use raft::types::Rules;
+use credentials::auth::{Binding, Caller, Hash, Issuer, KeySource, Kind};
 use replica::node::wall_ms;
-use state::rules;
 
 /// Identifies the holder of a JWT. Before it rejects a token for a reason that depends on the
 /// accounts, the node catches up with the cluster.
@@ -61,10 +59,7 @@ pub async fn authenticate_jwt(
         return Ok(verified?);
     };
     let detail = format!("the JWT's signing key (kid) is not known yet; the issuer's keys {why}");
-    Err(match context.access.current().jwt_rules() {
-        JwtRules::Exclusive => ApiError::Draining(detail),
-        JwtRules::Additive | JwtRules::BoundIssuer => ApiError::KeyPending(detail),
-    })
+    Err(ApiError::KeyPending(detail))
 }
 
 /// Checks a token against this node's accounts. Only a token without a cached result has to queue.
@@ -92,7 +87,7 @@ fn fetch_requests(
     let key = Hash::of(jwt.key_id().unwrap_or(token).as_bytes());
     access
         .accounts()
-        .issuers_to_fetch(jwt, error, access.jwt_rules())
+        .issuers_to_fetch(jwt, error)
         .into_iter()
         .filter(|_| access.is_enabled())
         .map(|name| FetchRequest { issuer: name.clone(), key: Some(key.clone()) })
@@ -114,10 +109,8 @@ impl Administration<'_> {
         spec: IssuerSpec,
     ) -> Result<(Issuer, Option<FetchReport>), ApiError> {
         let issuer = parse_issuer(spec).map_err(ApiError::BadRequest)?;
-        self.wait_for(rules::JWT_LOGIN).await?;
         let set = self.change("set", Kind::Issuer.describe(name), |accounts| {
-            let rules = self.context.access.current().jwt_rules();
-            accounts.set_issuer(name, issuer.clone(), rules).map_err(ApiError::from)
+            accounts.set_issuer(name, issuer.clone()).map_err(ApiError::from)
         });
         set.await?;
         let mut report = None;
@@ -137,20 +130,13 @@ impl Administration<'_> {
         name: &str,
         spec: BindingSpec,
     ) -> Result<(Binding, Vec<String>), ApiError> {
-        self.wait_for(rules_for(&spec)).await?;
         let binding = parse_binding(name, spec);
         let set = self.change("set", Kind::Binding.describe(name), |accounts| {
-            let rules = self.context.access.current().jwt_rules();
-            accounts.set_binding(name, binding.clone(), rules)?;
-            Ok((accounts.bindings[name].clone(), accounts.binding_warnings(&[name.into()], rules)))
+            accounts.set_binding(name, binding.clone())?;
+            Ok((accounts.bindings[name].clone(), accounts.binding_warnings(&[name.into()])))
         });
         set.await
     }
-}
-
-/// The feature version that a binding needs.
-pub(super) fn rules_for(spec: &BindingSpec) -> Rules {
-    if spec.author_claim.is_some() { rules::ADDITIVE_GRANTS } else { rules::JWT_LOGIN }
 }
 
 pub(super) fn parse_binding(name: &str, spec: BindingSpec) -> Binding {

@@ -90,7 +90,7 @@ pub async fn activity(context: &RequestContext) -> AuthActivity {
     all
 }
 
-/// Leaves out members that are unreachable or run an older release.
+/// Leaves out members that are unreachable.
 async fn others(context: &RequestContext) -> Vec<AuthStatus> {
     ask_others(context, AuthStatusRequest).await.responses
 }

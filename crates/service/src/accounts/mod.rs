@@ -26,12 +26,10 @@ use super::catalog::{self, Rows};
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::reads::{ReadOptions, Reader};
-use super::writes::wait_for_rules;
 use super::{admission, audit, enrollment};
 use credentials::auth::{AccountError, Accounts, AuthStore, PasswordHash, Permission, Verb};
-use raft::types::Rules;
 use replica::node::{Consistency, Handle, wall_ms};
-use state::{Table, rules};
+use state::Table;
 
 /// The accounts with every acknowledged change, for a caller with these permissions.
 pub async fn read(
@@ -70,16 +68,9 @@ impl<'a> Administration<'a> {
         Ok(Some(admission::hash_password(self.context, self.timeout, hash).await??))
     }
 
-    /// Waits for the feature version that a change needs.
-    pub async fn wait_for(&self, rules: Rules) -> Result<(), ApiError> {
-        wait_for_rules(&self.context.handle, rules, self.timeout).await
-    }
-
-    /// Checks that all nodes accept the certificates of tokens, and returns the CA certificates that
-    /// their holders should trust.
+    /// The CA certificates that the holder of a token's certificate should trust.
     pub async fn prepare_certificate(&self) -> Result<String, ApiError> {
         let records = enrollment::read(self.context, &Reader::without_permissions()).await?;
-        self.wait_for(rules::TOKEN_CERTIFICATES).await?;
         Ok(records.roster.trusted())
     }
 
@@ -189,15 +180,10 @@ impl<'a> Administration<'a> {
 /// Creates or replaces the token `admin` of a new cluster, and returns its secret.
 pub async fn create_administrator(handle: &Handle, timeout: Duration) -> Result<String, ApiError> {
     update(handle, timeout, |accounts| {
-        require_if_supported(handle, accounts);
+        accounts.required = true;
         Ok(accounts.add_administrator()?)
     })
     .await
-}
-
-/// Stores the requirement to authenticate together with the first administrator.
-fn require_if_supported(handle: &Handle, accounts: &mut Accounts) {
-    accounts.required |= handle.stale_view().rules() >= rules::STORED_REQUIREMENT;
 }
 
 /// Runs the background work of authentication. It never returns.

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::jwt::{parse_binding, parse_issuer, rules_for};
+use super::jwt::{parse_binding, parse_issuer};
 use super::{Administration, changes, read};
 use crate::{ApiError, RequestContext};
 use api::jwt::{AccessPlan, AccessPreview};
-use credentials::auth::{AccountError, Accounts, JwtRules, Kind, Permission, Role, Verb};
+use credentials::auth::{AccountError, Accounts, Kind, Permission, Role, Verb};
 use replica::tasks;
-use state::rules;
 
 /// Fails as the first invalid step of `plan` would. `roles` are its parsed roles.
 pub async fn preview(
@@ -20,10 +19,6 @@ pub async fn preview(
 ) -> Result<AccessPreview, ApiError> {
     // It only checks, so the caller need not have all permissions.
     let admin = Administration { context, timeout };
-    let for_issuers = (!plan.issuers.is_empty()).then_some(rules::JWT_LOGIN);
-    if let Some(needed) = plan.bindings.values().map(rules_for).chain(for_issuers).max() {
-        admin.wait_for(needed).await?;
-    }
     let access = read(context, &[Permission::all(Verb::Operate)], timeout).await?;
     let has_later_steps = !(roles.is_empty()
         && plan.issuers.is_empty()
@@ -40,7 +35,7 @@ pub async fn preview(
     let tried = tasks::spawn_blocking(move || {
         let mut after = access.accounts().clone();
         let mut preview = AccessPreview::default();
-        preview.warnings = apply(&mut after, plan, roles, access.jwt_rules())?;
+        preview.warnings = apply(&mut after, plan, roles)?;
         preview.changes = changes::between(access.accounts(), &after);
         Ok::<_, ApiError>((access, after, preview))
     });
@@ -54,7 +49,6 @@ fn apply(
     accounts: &mut Accounts,
     plan: AccessPlan,
     roles: BTreeMap<String, Role>,
-    rules: JwtRules,
 ) -> Result<Vec<String>, ApiError> {
     for name in &plan.delete_bindings {
         accounts.remove(Kind::Binding, name)?;
@@ -68,18 +62,18 @@ fn apply(
     for (name, spec) in plan.issuers {
         parse_issuer(spec)
             .map_err(AccountError::Invalid)
-            .and_then(|issuer| accounts.set_issuer(&name, issuer, rules))
+            .and_then(|issuer| accounts.set_issuer(&name, issuer))
             .map_err(cannot_set(Kind::Issuer, &name))?;
     }
     let names: Vec<_> = plan.bindings.keys().cloned().collect();
     let bindings =
         plan.bindings.into_iter().map(|(name, spec)| (name.clone(), parse_binding(&name, spec)));
     accounts
-        .set_bindings(bindings, rules)
+        .set_bindings(bindings)
         .map_err(|(name, error)| cannot_set(Kind::Binding, &name)(error))?;
     accounts.validate()?;
     accounts.remove_roles(&plan.delete_roles)?;
-    Ok(accounts.binding_warnings(&names, rules))
+    Ok(accounts.binding_warnings(&names))
 }
 
 /// Names the record in the error of one step.

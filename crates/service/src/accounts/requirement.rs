@@ -11,7 +11,6 @@ use crate::peer_requests::ask_others;
 use crate::{ApiError, RequestContext};
 use credentials::auth::Requirement;
 use replica::node::Consistency;
-use state::rules;
 
 /// How often the leader asks the members while its own settings differ from the stored value.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -47,9 +46,6 @@ pub(super) async fn maintain(context: &RequestContext) {
 }
 
 async fn reconcile(context: &RequestContext) -> Result<(), ApiError> {
-    if context.handle.stale_view().rules() < rules::STORED_REQUIREMENT {
-        return Ok(());
-    }
     let timeout = context.config.limits.request_timeout;
     context.handle.view(Consistency::Linearizable, timeout).await?;
     let before = context.access.current();

@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use super::{decode, require_if_supported, update};
+use super::{decode, update};
 use crate::error::ApiError;
 use crate::resources::Resources;
 use credentials::auth::{AdminSecrets, AppliedSecrets};
 use replica::node::{Consistency, Handle};
 use replica::tasks;
-use state::{Table, View, rules};
+use state::Table;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// An older version cannot record that a secret was applied, so a revoked one would return.
-const NEEDS_UPGRADE: &str = "auth.admin_token and auth.root_password need feature version 7; \
-                             upgrade all members, without cluster.hold_upgrade";
 
 /// Applies the secret files at startup and after each reload. The node is not ready until those
 /// from its startup work on it.
@@ -36,29 +33,12 @@ pub async fn seed(handle: Handle, resources: Resources) {
 /// Applies the secrets that the cluster has not applied yet, and retries until there is a quorum.
 async fn apply_with_retries(handle: &Handle, secrets: &AdminSecrets, resources: &Resources) {
     let obstacle = &resources.administrator_obstacle;
-    let has_seeds = |view: &View| view.rules() >= rules::ACCOUNT_SEEDS;
     let mut logged = String::new();
-    loop {
-        let why = match apply(handle, secrets).await {
-            Ok(true) => return,
-            Ok(false) => {
-                // A cluster that has other credentials must be able to finish its rolling upgrade.
-                let access = resources.credentials.access.current();
-                let is_locked = access.is_empty() && access.accounts_version() == 0;
-                obstacle.set(is_locked.then(|| NEEDS_UPGRADE.to_owned()));
-                if handle.until(TIMEOUT, has_seeds).await {
-                    continue;
-                }
-                NEEDS_UPGRADE.to_owned()
-            }
-            Err(error) => {
-                let why = format!("the administrator is not stored yet: {}", error.detail());
-                if obstacle.get().is_some() {
-                    obstacle.set(Some(why.clone()));
-                }
-                why
-            }
-        };
+    while let Err(error) = apply(handle, secrets).await {
+        let why = format!("the administrator is not stored yet: {}", error.detail());
+        if obstacle.get().is_some() {
+            obstacle.set(Some(why.clone()));
+        }
         if why != logged {
             telemetry::log!(WARN, %why, "the secret files are not applied yet");
             logged = why;
@@ -67,13 +47,9 @@ async fn apply_with_retries(handle: &Handle, secrets: &AdminSecrets, resources: 
     }
 }
 
-/// Returns `false` if the feature version is too old.
-async fn apply(handle: &Handle, secrets: &AdminSecrets) -> Result<bool, ApiError> {
+async fn apply(handle: &Handle, secrets: &AdminSecrets) -> Result<(), ApiError> {
     loop {
         let view = handle.view(Consistency::Linearizable, TIMEOUT).await?;
-        if view.rules() < rules::ACCOUNT_SEEDS {
-            return Ok(false);
-        }
         let applied = decode(&view.catalog(Table::Accounts)?.rows)?.seeds;
         drop(view);
         let hashed = tasks::spawn_blocking({
@@ -88,7 +64,7 @@ async fn apply(handle: &Handle, secrets: &AdminSecrets) -> Result<bool, ApiError
                 let is_first = accounts.seeds == applied;
                 if is_first {
                     if applied == AppliedSecrets::default() {
-                        require_if_supported(handle, accounts);
+                        accounts.required = true;
                     }
                     accounts.apply_seeds(&pending);
                 }
@@ -104,6 +80,6 @@ async fn apply(handle: &Handle, secrets: &AdminSecrets) -> Result<bool, ApiError
         for setting in &pending.outdated {
             telemetry::log!(WARN, %setting, "ignoring the file, whose secret was replaced");
         }
-        return Ok(true);
+        return Ok(());
     }
 }

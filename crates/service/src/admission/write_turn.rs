@@ -43,9 +43,6 @@ impl<'a> WriteTurn<'a> {
 
     /// Charges for the `steps` of the applied entry. While other callers are present, a large excess
     /// keeps the window closed for as long again as it took.
-    ///
-    /// Before feature version 7, a forwarded entry reports 0 steps. It counts as cheap, because
-    /// otherwise a follower would forward range writes one at a time while an upgrade is held.
     #[inline]
     pub(crate) fn charge(&mut self, steps: u64) {
         self.is_pending = false;

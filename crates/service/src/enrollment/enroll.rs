@@ -11,7 +11,7 @@ use credentials::auth::{Permission, Verb};
 use credentials::enrollment::{EnrollmentError, JoinRequest, JoinStep, token_hash, token_id};
 use credentials::pki::{PublicKey, Roster};
 use replica::node::{MemberChange, NodeId};
-use state::{View, rules};
+use state::View;
 
 /// How long a member that is to be replaced has to show that it is alive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,8 +63,7 @@ pub async fn enroll(context: &RequestContext, request: Enrollment) -> Result<Enr
     let operation = Operation::of_join_token(context, &token_id(&request.token_hash))?;
     if !is_registered {
         check(context, &view, &records.roster, &request).await?;
-        let can_endorse = view.rules() >= rules::ENDORSEMENTS;
-        admit(&operation, view.highest_member_id()?, can_endorse, &request).await?;
+        admit(&operation, view.highest_member_id()?, &request).await?;
     }
 
     let roster = read(context, &Reader::without_permissions()).await?.roster;
@@ -121,7 +120,6 @@ async fn check(
 async fn admit(
     operation: &Operation<'_>,
     highest_id: u64,
-    can_endorse: bool,
     request: &JoinRequest,
 ) -> Result<(), ApiError> {
     let handle = &operation.context.handle;
@@ -150,7 +148,7 @@ async fn admit(
             JoinStep::Register(id) => {
                 update_records(handle, operation.time_left(), |records| {
                     let signer = operation.context.certificates.member_key();
-                    Ok(request.register(records, id, signer.as_ref().filter(|_| can_endorse))?)
+                    Ok(request.register(records, id, signer.as_ref())?)
                 })
                 .await?;
             }

@@ -29,7 +29,7 @@ pub fn unreachable_reason(error: &Error) -> Option<&str> {
     conflict.detail.contains(CANNOT_REACH).then_some(conflict.detail.as_str())
 }
 
-/// Connects from every member. One that is down or has an older version does not prevent the join.
+/// Connects from every member. One that is down does not prevent the join.
 pub(super) async fn check_all(
     handle: &Handle,
     roster: &Roster,

@@ -119,7 +119,6 @@ async fn ask_member(context: &RequestContext, id: u64) -> Result<Report, Failure
     };
     let observed = async {
         let sent = Instant::now();
-        // Release 0.3.0 lacks this route.
         let observed = ask_within(context, id, &ObservationsRequest, DEADLINE).await.ok()?;
         // The member read its clock at some moment between the request and the response.
         let least = observed.time_ms.cast_signed().saturating_sub(wall_ms().cast_signed());

@@ -101,45 +101,17 @@ impl Request {
         self.caller = (changes_keys && !name.is_empty()).then(|| Bytes::copy_from_slice(name));
     }
 
-    /// The oldest rules that support all fields beside the command.
+    /// The rules that the fields beside the command need. No request is made under older rules than
+    /// those of the previous release.
     #[must_use]
     pub fn metadata_rules(&self) -> Rules {
-        if let Some(event) = &self.event {
-            event.kind.rules()
-        } else if self.caller.is_some() {
-            rules::CALLER_NAMES
-        } else if self.allowance.is_some() {
-            rules::ALLOWANCES
-        } else if self.effective_owner.is_some() {
-            rules::EFFECTIVE_OWNER
-        } else if self.accounts_version.is_some() {
-            rules::CATALOG
-        } else if self.wall_ms != 0 || self.owner.is_some() {
-            rules::TIME_AND_OWNER
-        } else {
-            Rules::FIRST
-        }
+        let of_event = self.event.as_ref().map(|event| event.kind.rules());
+        of_event.unwrap_or_default().max(rules::PREVIOUS_RULES)
     }
 
     /// Removes the fields that a cluster with these rules cannot decode.
     pub fn restrict_to(&mut self, active: Rules) {
         self.event.take_if(|event| active < event.kind.rules());
-        if active < rules::CALLER_NAMES {
-            self.caller = None;
-        }
-        if active < rules::ALLOWANCES {
-            self.allowance = None;
-        }
-        if active < rules::EFFECTIVE_OWNER {
-            self.effective_owner = None;
-        }
-        if active < rules::CATALOG {
-            self.accounts_version = None;
-        }
-        if active < rules::TIME_AND_OWNER {
-            self.wall_ms = 0;
-            self.owner = None;
-        }
     }
 
     /// The owner whose leases the caller may use. `None`: all leases.

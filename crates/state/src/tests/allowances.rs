@@ -57,7 +57,7 @@ fn older_rules_have_no_allowances() {
     let mut machine = Machine::with_rules(ALLOWANCES.prev());
     let mut request = paid_by(1, grant(70));
     assert_eq!(machine.ask(request.clone()), Applied::Unknown);
-    request.restrict_to(ALLOWANCES.prev());
+    request.allowance = None;
     assert!(matches!(machine.ask(request), Applied::Granted(_)));
     machine.begin_rules(RULES);
     assert!(matches!(machine.run(Command::Revoke { id: 70 }), Applied::Revoked { .. }));

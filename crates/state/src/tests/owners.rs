@@ -219,8 +219,7 @@ fn a_lease_of_an_operator_has_an_owner_from_rules_7_on() {
     // 0.3.0 cannot decode the request, so no node may apply it.
     let mut machine = Machine::with_rules(Rules(6));
     assert_eq!(machine.ask(grant.clone()), Applied::Unknown);
-    let mut restricted = grant;
-    restricted.restrict_to(Rules(6));
+    let restricted = Request { effective_owner: None, ..grant };
     assert!(matches!(machine.ask(restricted), Applied::Granted(_)));
     assert!(matches!(machine.ask(of("red", revoke)), Applied::Revoked { .. }));
 }
@@ -238,26 +237,10 @@ fn the_history_names_callers_from_rules_7_on() {
     // 0.3.0 cannot decode the request, so no node may apply it.
     let mut machine = Machine::with_rules(Rules(6));
     assert_eq!(machine.ask(request.clone()), Applied::Unknown);
-    assert_eq!(request.metadata_rules(), Rules(7));
-    request.restrict_to(Rules(6));
+    request.caller = None;
     assert_eq!(request.encode(), put(b"k", b"v", Lifetime::Endless).encode());
     machine.ask(request);
     assert_eq!(by(&machine), None);
-}
-
-#[test]
-fn a_request_keeps_exactly_the_fields_that_its_rules_support() {
-    let full = Request {
-        wall_ms: 1,
-        effective_owner: Some("ops".into()),
-        accounts_version: Some(0),
-        ..of("red", Command::Revoke { id: 8 })
-    };
-    for (active, needed) in (1..).zip([1, 1, 3, 3, 3, 6, 7]) {
-        let mut request = full.clone();
-        request.restrict_to(Rules(active));
-        assert_eq!(request.metadata_rules(), Rules(needed), "rules {active}");
-    }
 }
 
 #[test]

@@ -176,7 +176,7 @@ impl World {
                     dir.join(&Joined { cluster, incarnation, membership })
                 });
             }
-            Ok(_) | Err(Denial::NeedsUpgrade) => {}
+            Ok(_) => {}
             Err(Denial::Removed) => self.count("kept out"),
             Err(Denial::Responds) => self.count("predecessor responded"),
             Err(Denial::Replaced) => {

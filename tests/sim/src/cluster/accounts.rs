@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use credentials::auth::jwt::Jwt;
-use credentials::auth::{Accounts, AuthStore, Caller, Hash, JwtRules, Kind, Right, Verb};
+use credentials::auth::{Accounts, AuthStore, Caller, Hash, Kind, Right, Verb};
 use state::{Table, View};
 use testing::jwt::SIGNERS;
 
@@ -140,8 +140,8 @@ fn set_jwt_login(accounts: &mut Accounts, token: u64, next: Removal) {
     let issuer = issuer::with_fixed_keys(&iss_of(token), signers);
     // An issuer's former name has no bindings. It must neither take its tokens nor keep a key valid.
     let renamed = issuer::with_fixed_keys(&iss_of(token), &SIGNERS[..2]);
-    accounts.set_issuer("renamed", renamed, JwtRules::Additive).expect("a valid issuer");
-    accounts.set_issuer("ci", issuer, JwtRules::Additive).expect("a valid issuer");
+    accounts.set_issuer("renamed", renamed).expect("a valid issuer");
+    accounts.set_issuer("ci", issuer).expect("a valid issuer");
     issuer::bind(accounts, "ci", "permanent", "permanent", Some("app"));
     if matches!(next, Removal::Binding) {
         issuer::bind(accounts, "ci", "temporary", "temporary", Some("app"));

@@ -128,7 +128,6 @@ const SITUATIONS: &[(&str, u64)] = &[
     ("requested full backups", 5),
     ("requests during an outage", 500),
     ("requests for clear text", 1),
-    ("statuses in held upgrades", 300),
     ("uploads in clear text", 500),
     ("wrong mounts", 30),
 ];

@@ -55,10 +55,7 @@ pub(super) async fn commit_with_event(
 ) -> Option<bool> {
     let changes = catalog.rows.into_iter().map(|(name, row)| (name, Some(row))).collect();
     let command = Command::Catalog { table, version: catalog.version, changes };
-    let mut request = Request { event: event.map(Box::new), ..command.into() };
-    if request.event.is_some() {
-        request.restrict_to(task.read(node, move |sim| Some(sim.local_view(node)?.rules())).await?);
-    }
+    let request = Request { event: event.map(Box::new), ..command.into() };
     let payload = request.encode();
     match ask_leader(task, node, |wait| Event::Propose(vec![(wait, payload)])).await? {
         Answer::Write(Ok(Applied::Cataloged { .. }), _) => Some(true),

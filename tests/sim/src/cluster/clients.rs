@@ -1,6 +1,5 @@
 //! Clients with one operation each. They retry idempotent writes through any node.
 
-use state::rules::TIME_AND_OWNER;
 use state::{ChangeBudget, ChangePosition, View};
 
 use super::accounts::{ACCOUNT_TOKEN, FILE_TOKEN, OPERATOR_TOKEN};
@@ -63,9 +62,7 @@ impl Sim {
                 let is_jwt = self.plan.has_jwts() && self.rng.below(2) == 0;
                 if is_jwt { issuer::CLIENT_JWT.as_str() } else { ACCOUNT_TOKEN }
             }
-            // Idempotency keys have no owner in older feature versions. A retry with an owner
-            // would not find the outcome of an attempt that preceded the upgrade.
-            0 | 1 if self.model.rules >= TIME_AND_OWNER => FILE_TOKEN,
+            0 | 1 => FILE_TOKEN,
             _ => OPERATOR_TOKEN,
         }
     }
@@ -146,7 +143,7 @@ impl Sim {
             return Ok(());
         }
         // Small enough for some rejections. The index check verifies the charges.
-        let is_charged = self.model.rules >= state::rules::ALLOWANCES && command.needs_allowance();
+        let is_charged = command.needs_allowance();
         let allowance = is_charged.then_some(state::Allowance { payer: lease % 2, limit: 1024 });
         let request = Request { allowance, ..command.into() };
         self.event(node, Event::Propose(vec![(Wait::Maintenance, request.encode())]))

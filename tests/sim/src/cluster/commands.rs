@@ -182,9 +182,7 @@ impl Sim {
         let command =
             Draw { rng: &mut self.rng, state: self.model.at(u64::MAX), can_increment }.command(nth);
         let mut request = Request::from(command.clone());
-        if self.model.rules >= state::rules::CALLER_NAMES {
-            request.name_caller(["", "ann", "bob", "deploy"][nth % 4]);
-        }
+        request.name_caller(["", "ann", "bob", "deploy"][nth % 4]);
         let payload = request.encode();
         self.model.expect(&command);
         self.sent.push(command);

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use credentials::auth::jwt::{PublicKey, parse_keys};
-use credentials::auth::{Accounts, Binding, Issuer, JwtRules, KeySource};
+use credentials::auth::{Accounts, Binding, Issuer, KeySource};
 use serde_json::json;
 use state::{Catalog, Table};
 use testing::jwt::{SIGNERS, Signer};
@@ -46,14 +46,14 @@ pub(super) fn bind(
         owner: subject.into(),
         ..Binding::default()
     };
-    accounts.set_binding(name, binding, JwtRules::Additive).expect("a valid binding");
+    accounts.set_binding(name, binding).expect("a valid binding");
 }
 
 /// Sets the issuer and the bindings of [`CLIENT_JWT`]. Fetched keys are kept.
 pub(super) fn configure(accounts: &mut Accounts) {
     let source = Some(KeySource::default());
     let issuer = Issuer { source, ..with_fixed_keys(NAME, &SIGNERS[..1]) };
-    accounts.set_issuer(NAME, issuer, JwtRules::Additive).expect("a valid issuer");
+    accounts.set_issuer(NAME, issuer).expect("a valid issuer");
     bind(accounts, NAME, NAME, NAME, None);
     // The primary binding has no role, so the client depends on both.
     bind(accounts, NAME, "all-pods", NAME, Some("app"));

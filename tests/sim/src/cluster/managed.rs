@@ -47,8 +47,6 @@ pub(crate) struct ManagedReport {
     pub(crate) join_retries: u64,
     /// Rosters that a node has adopted from a member which it did not list.
     pub(crate) adoptions: u64,
-    /// Rosters that an operator has copied to such a node.
-    pub(crate) copied_rosters: u64,
 }
 
 impl ManagedReport {
@@ -63,7 +61,6 @@ impl ManagedReport {
         self.token_races += other.token_races;
         self.join_retries += other.join_retries;
         self.adoptions += other.adoptions;
-        self.copied_rosters += other.copied_rosters;
     }
 
     /// A situation that no seed has reached yet.
@@ -86,8 +83,6 @@ pub(super) struct Managed {
     machines: BTreeMap<usize, Machine>,
     /// The key of the machine that each join token has admitted, by the token's hash.
     admitted: BTreeMap<String, PublicKey>,
-    /// The members that joined before the feature version had endorsements.
-    unendorsed: BTreeSet<u64>,
     /// The newest roster that a linearizable read has returned.
     newest: Option<Roster>,
     /// How many operators have work left.

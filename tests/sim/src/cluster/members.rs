@@ -336,6 +336,8 @@ impl Sim {
             if entry.kind == EntryKind::Rules {
                 // The state would take a repetition for the end of an import.
                 let rules = Rules::decode(entry.payload).unwrap_or_default();
+                let leaves_behind = self.nodes.iter().any(|it| it.present && it.rules < rules);
+                self.report.floors += u64::from(rules == state::PREVIOUS_RULES && leaves_behind);
                 if rules <= std::mem::replace(&mut self.committed_rules, rules) {
                     let why = format!("entry {} activates feature version {rules} again", entry.id);
                     return Err(Violation(why));

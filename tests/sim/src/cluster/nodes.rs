@@ -557,8 +557,8 @@ impl Sim {
         }
     }
 
-    /// A program that does not know the rules of some files must not start with them. Version
-    /// 0.1.0 does not look for that in the log: the database has to say it.
+    /// A program that does not know the rules of some files must not start with them. The
+    /// database has to say so, because `--check-config` reads nothing else.
     fn refused_files(&mut self, node: usize) -> Result<(), Violation> {
         self.report.outdated += 1;
         let it = &self.nodes[node];
@@ -581,8 +581,11 @@ impl Sim {
         self.later(next, Happening::Upgrade);
         let node = pick(&mut self.rng, self.nodes.len() as u64);
         let it = &mut self.nodes[node];
-        it.rules =
-            if self.rng.below(4) == 0 { it.rules.prev() } else { it.rules.next().min(NEWEST) };
+        it.rules = if self.rng.below(4) == 0 {
+            it.rules.prev().max(OLDEST)
+        } else {
+            it.rules.next().min(NEWEST)
+        };
         self.report.upgrades += 1;
         if it.core.is_some() { self.kill(node) } else { Ok(()) }
     }

@@ -241,6 +241,13 @@ impl Sim {
         then: AfterRead,
         view: Option<View>,
     ) -> Result<(), Violation> {
+        let SimNode { id, rules, .. } = self.nodes[node];
+        if let Some(active) = view.as_ref().map(View::rules)
+            && rules == NEWEST
+            && active < state::PREVIOUS_RULES
+        {
+            return Err(Violation(format!("{id} serves under feature version {active}")));
+        }
         let access = self.frontend(node).access.current();
         match (then, view) {
             (AfterRead::Authenticate(call, token, operation), Some(_))
@@ -307,10 +314,9 @@ impl Sim {
     ) -> Result<(), Violation> {
         let view = self.stale_view(call.node);
         let attempt = result.map(|it| (it, WriteReceipt::of(&view, 0)));
-        let rules = view.rules();
         drop(view);
         if let Origin::Follower { node, ticket } = call.origin {
-            let reply = self.travels(call.node, node).then(|| encode_reply(&attempt, rules));
+            let reply = self.travels(call.node, node).then(|| encode_reply(&attempt));
             self.send_call(node, CallEvent::Reply(ticket, reply.ok_or(LOST)));
             return Ok(());
         }

@@ -2,7 +2,6 @@
 
 use engine::{Bottleneck, Event};
 use raft::types::NodeId;
-use state::rules::PROGRESS_REPORTS;
 
 use super::each_seed;
 use super::world::{MS, SECOND, World};
@@ -183,21 +182,5 @@ fn a_voter_that_is_stopping_campaigns_only_as_the_last_resort() {
                 "{stopping:?}, seed {seed}"
             );
         }
-    }
-}
-
-#[test]
-fn before_reports_only_a_stalled_disk_moves_the_leader() {
-    for old in [1, 3] {
-        let rules = |id| if id == old { PROGRESS_REPORTS.prev() } else { state::RULES };
-        let mut lab = Lab::of_programs(3, |_| Files::Lazy, rules);
-        lab.elect(1, &[2, 3]);
-        let mut world = World::of(1, lab);
-        world.machine(1).sync = 200 * MS;
-        world.wait(20 * SECOND);
-        assert_eq!((world.leader(), world.core(1).sync_us(NodeId(2))), (Some(1), None));
-        world.machine(1).log_stalls_until = u64::MAX;
-        assert!(world.wait_until(3 * SECOND, |world| world.leader().is_some_and(|id| id != 1)));
-        assert!(world.wait_until(4 * SECOND, |world| world.core(1).unavailable().is_some()));
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rules::JwtRules;
 use crate::auth::token::Hash;
 
 const REFRESH_MS: u64 = 3_600_000;
@@ -77,13 +76,12 @@ impl FetchSchedule {
     }
 
     /// Returns whether to fetch now. If so, call [`Self::finish`] or [`Self::restart`] afterwards.
-    pub fn begin(&mut self, rules: JwtRules, now_ms: u64) -> bool {
+    pub fn begin(&mut self, now_ms: u64) -> bool {
         if self.running.is_some() || !self.is_busy(now_ms) {
             return false;
         }
         if !self.wanted.is_empty() {
-            self.quiet_until_ms =
-                now_ms + if rules >= JwtRules::Additive { QUIET_MS } else { RETRY_MS };
+            self.quiet_until_ms = now_ms + QUIET_MS;
         }
         self.is_forced = false;
         self.running = Some(std::mem::take(&mut self.wanted));
@@ -113,10 +111,9 @@ impl FetchSchedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use JwtRules::{Additive, Exclusive};
 
     /// The seconds at which fetches begin within two hours, if a token names `key_at` each second.
-    fn fetches(rules: JwtRules, succeeds: bool, key_at: fn(u64) -> Option<u64>) -> Vec<u64> {
+    fn fetches(succeeds: bool, key_at: fn(u64) -> Option<u64>) -> Vec<u64> {
         let mut schedule = FetchSchedule::default();
         let fetches_at = |second: &u64| {
             let now_ms = second * 1000;
@@ -124,24 +121,23 @@ mod tests {
                 schedule.want(&Hash::of(&key.to_le_bytes()), now_ms);
                 assert!(schedule.tried.len() <= WANTED_MAX);
             }
-            schedule.begin(rules, now_ms).then(|| schedule.finish(succeeds, now_ms)).is_some()
+            schedule.begin(now_ms).then(|| schedule.finish(succeeds, now_ms)).is_some()
         };
         (0..7200).filter(fetches_at).collect()
     }
 
     #[test]
     fn fetches_are_hourly_and_rate_limited() {
-        assert_eq!(fetches(Additive, true, |_| None), [0, 3600]);
-        assert_eq!(fetches(Additive, false, |_| None).len(), 120);
+        assert_eq!(fetches(true, |_| None), [0, 3600]);
+        assert_eq!(fetches(false, |_| None).len(), 120);
         for succeeds in [true, false] {
-            assert_eq!(fetches(Additive, succeeds, Some).len(), 7200 / 5);
-            assert_eq!(fetches(Exclusive, succeeds, Some).len(), 120);
+            assert_eq!(fetches(succeeds, Some).len(), 7200 / 5);
         }
     }
 
     #[test]
     fn an_absent_key_backs_off_and_delays_no_other() {
-        let seconds = fetches(Additive, true, |second| Some(u64::from(second == 136)));
+        let seconds = fetches(true, |second| Some(u64::from(second == 136)));
         assert_eq!(seconds[..8], [0, 5, 15, 35, 75, 135, 140, 195]);
     }
 
@@ -149,11 +145,11 @@ mod tests {
     fn a_fetch_that_began_earlier_does_not_count_as_tried() {
         let key = Hash::of(b"new");
         let mut schedule = FetchSchedule::default();
-        assert!(schedule.begin(Additive, 0));
+        assert!(schedule.begin(0));
         schedule.want(&key, 0);
-        assert!(!schedule.begin(Additive, 1));
+        assert!(!schedule.begin(1));
         schedule.finish(true, 2);
-        assert!(!schedule.has_tried(&key) && schedule.begin(Additive, 3));
+        assert!(!schedule.has_tried(&key) && schedule.begin(3));
         schedule.want(&key, 3);
         schedule.finish(true, 4);
         assert!(schedule.has_tried(&key) && !schedule.is_busy(2 * RETRY_MS));

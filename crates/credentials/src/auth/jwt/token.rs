@@ -36,7 +36,6 @@ pub enum JwtError {
     Signature,
     Audience,
     NoBinding,
-    SeveralBindings,
 }
 
 impl JwtError {
@@ -66,9 +65,6 @@ impl JwtError {
                 "the JWT's audience (aud) does not include the one in `mmapctl auth issuer ls`"
             }
             Self::NoBinding => "the JWT's claims match no binding; see `mmapctl auth binding ls`",
-            Self::SeveralBindings => {
-                "the JWT's claims match several bindings; add claims that tell them apart"
-            }
         }
     }
 }

@@ -4,8 +4,7 @@
 //! 1. A member counts only while it receives, syncs and applies entries.
 //! 2. A node gives up its leadership or its clients only on evidence that another would do better.
 //!
-//! The evidence is a [`Report`] in the periodic heartbeats and their replies. Reports need feature
-//! version 11. Before that, only Raft's own rule for a stalled disk applies (`raft::liveness`).
+//! The evidence is a [`Report`] in the periodic heartbeats and their replies.
 //!
 //! | file | answers |
 //! |---|---|
@@ -33,7 +32,6 @@ use own::OwnWork;
 use pace::{GAIN_US, Pace};
 use raft::message::{Envelope, Input, Message};
 use raft::types::{Index, NodeId, Term};
-use state::rules::PROGRESS_REPORTS;
 use store::StoreError;
 use wire::{Maintenance, Report, Resource};
 
@@ -93,18 +91,13 @@ impl<W> Core<W> {
         stall_limit_us(self.timeout_us())
     }
 
-    /// Whether the members exchange reports.
-    pub(super) fn has_reports(&self) -> bool {
-        self.db.state().rules >= PROGRESS_REPORTS
-    }
-
     /// Whether this node follows a leader that has applied more entries.
     pub(super) fn is_behind_leader(&self) -> bool {
         let has_applied_more = match self.progress.leader_report {
             Some((term, report)) if term == self.raft.term() => report.applied > self.applied,
             // A new leader may send no report before this node has recorded its term and responded.
             // But its election proves that the others' disks work.
-            Some(_) | None => self.has_reports() && self.stalled_on() == Some(Resource::Log),
+            Some(_) | None => self.stalled_on() == Some(Resource::Log),
         };
         self.follows() && has_applied_more
     }
@@ -113,7 +106,6 @@ impl<W> Core<W> {
     pub(super) fn observe_progress(&mut self) {
         let before_us = std::mem::replace(&mut self.progress.ticked_at_us, self.now.mono_us);
         self.progress.now_us += self.now.mono_us.saturating_sub(before_us).min(self.timeout_us());
-        self.raft.leave_stalls_to_driver(self.has_reports());
         self.observe_own_work();
         self.observe_followers();
         let tick_us = self.timeout_us() / u64::from(self.raft.config().election_ticks);
@@ -185,8 +177,8 @@ impl<W> Core<W> {
     pub(super) fn report_for(&mut self, envelope: &Envelope) -> Option<Report> {
         let (delay, sync_request) = if matches!(envelope.message, Message::Heartbeat { .. })
             && self.progress.is_ticking
-            && self.has_reports()
-            && self.known_rules(envelope.to).is_some_and(|known| known >= PROGRESS_REPORTS)
+            // An older binary would close the stream, which also carries the notice that it is outdated.
+            && self.known_rules(envelope.to).is_some_and(|known| known >= self.floor())
         {
             (self.leader_delay(), self.sync_request())
         } else if matches!(envelope.message, Message::HeartbeatReply { .. })

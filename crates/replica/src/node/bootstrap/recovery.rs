@@ -170,8 +170,8 @@ pub(super) async fn freeze_unusable(
 /// Whether the directory has data of the cluster that `cluster.recover` names.
 pub fn is_survivor(dir: &DataDir, config: &Config) -> Result<bool, StoreError> {
     let Some(order) = order(config) else { return Ok(false) };
-    match store::peek_identity(dir.db()) {
-        Some(identity) => Ok(identity.cluster == order.cluster),
+    match store::peek_database(dir.db()) {
+        Some(found) => Ok(found.identity.cluster == order.cluster),
         None => Ok(dir.has(Marker::Frozen)? && dir.has_data()?),
     }
 }

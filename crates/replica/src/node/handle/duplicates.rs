@@ -32,8 +32,8 @@ impl Handle {
         self.shared.duplicates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails if another process is the member that the sender claims to be. Peers of 0.3.0 and
-    /// older name no process, and are not checked.
+    /// Fails if another process is the member that the sender claims to be. A request that
+    /// names no process is not checked.
     pub async fn admit_peer(&self, sender: &Sender) -> Result<(), PeerError> {
         let Some(claimant) = sender.process else { return Ok(()) };
         if self.duplicates().table.is_accepted(claimant) {

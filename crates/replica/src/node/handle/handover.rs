@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Handle, PeerError};
+use super::Handle;
 use crate::node::runtime::task::{Task, Waiter};
-use crate::peers::{self, TransferError};
+use crate::peers::TransferError;
 use engine::Event;
 use raft::types::NodeId;
 
@@ -53,23 +52,6 @@ impl Handle {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(HandoverError::Draining),
             Err(_) => Err(HandoverError::TooLate(heir)),
-        }
-    }
-
-    /// Handles `POST /v1/raft/handover` and returns the encoded reply. Followers of version 0.1.0
-    /// forward requests there.
-    pub async fn peer_handover(&self, body: Bytes) -> Result<Bytes, PeerError> {
-        let (wish, timeout) = peers::decode_forwarded(self.shared.us, body).ok_or_else(|| {
-            PeerError::Misdirected("not a request forwarded to this node of this cluster".into())
-        })?;
-        let to = peers::decode_wish(wish)
-            .ok_or_else(|| PeerError::Malformed("not a request to move leadership".into()))?;
-        match self.hand_over(to, timeout.min(Duration::from_hours(1))).await {
-            Ok(heir) => Ok(peers::encode_handover(Ok(heir))),
-            Err(HandoverError::Refused(why)) => Ok(peers::encode_handover(Err(why))),
-            Err(HandoverError::NoLeader | HandoverError::TooLate(_) | HandoverError::Draining) => {
-                Err(PeerError::Unavailable("this node is shutting down".into()))
-            }
         }
     }
 }

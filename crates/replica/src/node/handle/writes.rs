@@ -166,8 +166,7 @@ impl Handle {
             let (applied, steps) = self.propose_or_renew(&write, deadline).await?;
             Ok((applied, self.seen(steps)))
         };
-        let result = result.await;
-        Ok(encode_reply(&result, self.stale_view().rules()))
+        Ok(encode_reply(&result.await))
     }
 
     /// Waits until the deletions that postponed a command are finished. Returns `false` if that

@@ -28,7 +28,7 @@ use credentials::auth::Accounts;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::node_ids;
-use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Rules, Term};
+use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Term};
 use settings::Config;
 use state::backup::{
     Ancestor, InheritedBackups, WITHOUT_HISTORY, drop_archive, drop_history, drop_row,
@@ -59,8 +59,6 @@ pub struct Restored {
     pub dropped_backup_url: bool,
     /// Set if the original cluster required authentication, and this node will not.
     pub access_warning: Option<&'static str>,
-    /// The feature version of the restored data.
-    pub rules: Rules,
     /// The directory to which a recovery has moved the old database.
     pub quarantine: Option<PathBuf>,
 }
@@ -304,7 +302,6 @@ fn complete(
     }
     checkpoint(&mut db)?;
     let reached = Description::of(draft.source, db.state());
-    let rules = db.state().rules;
     drop(db);
     let membership = Membership::of(node_ids(&members));
     let beginning = beginning_after(&reached, draft.identity, &membership, bump)?;
@@ -332,7 +329,6 @@ fn complete(
         members: members.len(),
         dropped_backup_url,
         access_warning,
-        rules,
         quarantine: None,
     };
     Ok((restored, bootstrap_state(config, &reached, &beginning, draft.archive.clone())))

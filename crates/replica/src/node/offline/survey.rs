@@ -77,7 +77,7 @@ impl Files {
         let certain = committed_members(&log, &checkpoint, configured, committed.index);
         let voters = voters_of([membership.clone(), certain]);
         let view = View::new(db.published().snapshot());
-        // A note outlasts the first start until the feature version has its event.
+        // A note outlasts the first start until the cluster has recorded its event.
         let note =
             RestoreNote::load(&*self.disk, &self.db, identity.incarnation).unwrap_or_default();
         let is_unused = last == log.base && !self.disk.exists(&Marker::Started.path(&self.db))?;

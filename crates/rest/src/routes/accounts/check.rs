@@ -33,7 +33,7 @@ pub(super) fn routes() -> Vec<Declared> {
         (status = 200, body = AccessPreview, description = "what would change"),
         (status = 404, description = "`not-found`: there is no such role, issuer or binding"),
         (status = 409, description = "`conflict`: a user or token has a binding's name"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn check(

@@ -40,7 +40,7 @@ pub(super) fn routes() -> Vec<Declared> {
         (status = 201, body = IssuedToken, description = "the token"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 409, description = "`conflict`: the name is taken"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn create_token(
@@ -72,7 +72,7 @@ async fn create_token(
         (status = 201, body = IssuedCertificate, description = "the certificate"),
         (status = 404, description = "`not-found`: there is no such role"),
         (status = 409, description = "`conflict`: the name or the key is taken"),
-        (status = 422, description = "`unprocessable`: `mmapd init` did not create the cluster, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: `mmapd init` did not create the cluster"),
     ),
 )]
 async fn create_certificate(
@@ -134,7 +134,7 @@ async fn list_tokens(
     responses(
         (status = 200, body = AccountInfo, description = "the token"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn change_token(
@@ -153,7 +153,7 @@ async fn change_token(
     responses(
         (status = 204, description = "revoked"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn revoke_token(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
@@ -169,7 +169,7 @@ async fn revoke_token(context: RequestContext, request: Request) -> Result<Statu
         (status = 201, body = AccountInfo, description = "the user"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 409, description = "`conflict`: the name is taken"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn create_user(
@@ -215,7 +215,7 @@ async fn list_users(
     responses(
         (status = 200, body = AccountInfo, description = "the user"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn change_user(
@@ -234,7 +234,7 @@ async fn change_user(
     responses(
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn delete_user(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {

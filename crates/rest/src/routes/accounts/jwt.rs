@@ -52,8 +52,7 @@ async fn list_issuers(
     request_body = IssuerSpec,
     responses(
         (status = 200, body = IssuerInfo, description = "the issuer"),
-        (status = 409, description = "`conflict`: another issuer has this `iss`, before feature version 9"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn set_issuer(
@@ -74,7 +73,7 @@ async fn set_issuer(
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such issuer"),
         (status = 409, description = "`conflict`: a binding uses the issuer"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn delete_issuer(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
@@ -112,8 +111,8 @@ async fn list_bindings(
     responses(
         (status = 200, body = BindingInfo, description = "the binding, without its last use"),
         (status = 404, description = "`not-found`: there is no such issuer or role"),
-        (status = 409, description = "`conflict`: a user or token has the name, or one binding would include another before feature version 9"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 409, description = "`conflict`: a user or token has the name"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn set_binding(
@@ -137,7 +136,7 @@ async fn set_binding(
     responses(
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such binding"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn delete_binding(

@@ -37,7 +37,7 @@ async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList
     request_body = RoleRights,
     responses(
         (status = 200, body = RoleInfo, description = "the role"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
@@ -63,7 +63,7 @@ async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>
     responses(
         (status = 200, body = RoleInfo, description = "the role"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn change(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
@@ -90,7 +90,7 @@ async fn change(context: RequestContext, request: Request) -> Result<Json<RoleIn
     responses(
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
-        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn delete(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {

@@ -20,7 +20,6 @@ use mmapd_http::request::{extract, json_body};
 use replica::node::wall_ms;
 use service::accounts::Administration;
 use service::{ApiError, RequestContext};
-use state::rules;
 
 const DEFAULT_OVERLAP: Duration = Duration::from_hours(24);
 const OVERLAP_MAX: Duration = Duration::from_hours(365 * 24);
@@ -41,7 +40,7 @@ pub(super) fn routes() -> Vec<Declared> {
         (status = 200, body = RotatedToken, description = "the new secret"),
         (status = 404, description = "`not-found`: there is no such token"),
         (status = 409, description = "`conflict`: the token has a certificate, an unknown lifetime, or too many valid secrets"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn rotate(
@@ -52,7 +51,6 @@ async fn rotate(
     let (admin, TokenRotation { ttl, overlap }) = read_options(&context, request).await?;
     let ttl_ms = ttl.as_deref().map(ttl_ms).transpose()?;
     let overlap_ms = overlap_ms(overlap.as_deref())?;
-    admin.wait_for(rules::TOKEN_ROTATION).await?;
     admin
         .change("rotate", Kind::Token.describe(&name), |accounts| {
             let (token, now_ms) = (accounts.account(Kind::Token, &name)?, wall_ms());
@@ -76,7 +74,7 @@ async fn rotate(
         (status = 200, body = AccountInfo, description = "the token"),
         (status = 404, description = "`not-found`: there is no such token"),
         (status = 409, description = "`conflict`: the token has a certificate, an unknown lifetime, or no expiry"),
-        (status = 422, description = "`unprocessable`: the upgrade is not finished"),
+        (status = 422, description = "`unprocessable`: no administrator would remain"),
     ),
 )]
 async fn extend(context: RequestContext, request: Request) -> Result<Json<AccountInfo>, HttpError> {

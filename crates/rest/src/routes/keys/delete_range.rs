@@ -49,7 +49,7 @@ parameters! {
     responses(
         (status = 200, body = Erased, description = "the keys were deleted"),
         (status = 400, description = "`bad-request`, also if no range is given"),
-        (status = 422, description = "`unprocessable`: the request has a condition for one key; or, until all members run 0.2.0, the range has more than 100,000 keys"),
+        (status = 422, description = "`unprocessable`: the request has a condition for one key"),
     ),
 )]
 pub(crate) async fn delete_range(

@@ -19,7 +19,6 @@ use replica::node::Consistency;
 use service::admission::SLICE;
 use service::reads::{ReadOptions, Reader, check_kept};
 use service::{ApiError, RequestContext};
-use state::rules::CURSOR_PREFIX;
 use state::{ChangedKeys, Item, KeyRange, Range, View};
 use store::StoreError;
 
@@ -248,8 +247,8 @@ impl Listing {
     }
 
     /// The cursor that continues at `resume`.
-    pub(crate) fn cursor(&self, view: &View, resume: Resume, revision: u64) -> String {
-        let names_prefix = view.rules() >= CURSOR_PREFIX && resume.key.starts_with(&self.prefix);
+    pub(crate) fn cursor(&self, resume: Resume, revision: u64) -> String {
+        let names_prefix = resume.key.starts_with(&self.prefix);
         let prefix_len =
             if names_prefix { u16::try_from(self.prefix.len()).unwrap_or(0) } else { 0 };
         ListCursor { resume, revision, prefix_len }.encode(self.remaining.reverse)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::findings::{Findings, about};
-use super::{Facts, StoredFacts};
+use super::{Facts, StoredFacts, set_command};
 use crate::auth::quoted;
 use api::findings::{self, Alarm};
 use api::health::DiskSpace;
@@ -97,7 +97,7 @@ fn check_quota(facts: &Facts, stored: &StoredFacts, found: &mut Findings) {
     };
     let raised = doubled(used_bytes.max(quota_bytes)).min(stored.map_max);
     if percent(used_bytes, raised) < QUOTA_NEAR {
-        finding.command = facts.set_command("storage.quota", &show_size(raised));
+        finding.command = set_command("storage.quota", &show_size(raised));
     }
 }
 
@@ -155,5 +155,5 @@ fn explain_short_history(facts: &Facts, stored: &StoredFacts, found: &mut Findin
     let fits =
         facts.observed().flat_map(|(_, it)| it.disks.first()).all(|it| it.free_bytes > raised);
     found.add(Advice, Alarm::HistoryShort.kind(), None, observed).command =
-        facts.set_command("storage.history_bytes", &show_size(raised)).filter(|_| fits);
+        set_command("storage.history_bytes", &show_size(raised)).filter(|_| fits);
 }

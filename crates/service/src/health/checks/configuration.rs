@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Facts;
 use super::findings::Findings;
+use super::{Facts, set_command};
 use crate::cluster_settings::HIDDEN;
 use api::findings::{self, Alarm};
 use api::health::Observations;
@@ -76,9 +76,8 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
     for (name, it) in differing_settings(facts, |it| &it.cluster_settings) {
         if facts.stored.as_ref().is_ok_and(|stored| !stored.setting_names.contains(name)) {
             let observed = format!("The members disagree about {name}: {}.", it.listing);
-            found.add(Failure, Alarm::SettingsDiffer.kind(), it.outlier, observed).command = facts
-                .set_command(name, it.usual)
-                .filter(|_| it.usual != HIDDEN && !it.usual_keeps_less);
+            found.add(Failure, Alarm::SettingsDiffer.kind(), it.outlier, observed).command =
+                set_command(name, it.usual).filter(|_| it.usual != HIDDEN && !it.usual_keeps_less);
         }
     }
     for (name, it) in differing_settings(facts, |it| &it.raft_settings) {

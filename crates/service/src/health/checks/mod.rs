@@ -140,13 +140,12 @@ impl Facts {
     fn is_raised(&self, alarm: Alarm) -> bool {
         self.reports.values().any(|it| it.raises(alarm))
     }
+}
 
-    /// The command that stores a cluster setting, unless the feature version is too old for that.
-    fn set_command(&self, name: &str, value: &str) -> Option<String> {
-        let assignment = files::printable_shell_word(format!("{name}={value}").as_bytes())?;
-        let can_store = self.cluster().rules >= state::rules::CLUSTER_SETTINGS.0;
-        can_store.then(|| format!("mmapctl settings set {assignment}"))
-    }
+/// The command that stores a cluster setting.
+fn set_command(name: &str, value: &str) -> Option<String> {
+    let assignment = files::printable_shell_word(format!("{name}={value}").as_bytes())?;
+    Some(format!("mmapctl settings set {assignment}"))
 }
 
 pub(super) fn judge(facts: &Facts) -> Health {

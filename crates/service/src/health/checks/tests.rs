@@ -20,7 +20,7 @@ fn healthy() -> Facts {
         })
     };
     let cluster = json!({
-        "cluster_id": "c", "node": 2, "term": 1, "leader": 1, "changing": false,
+        "cluster_id": "c", "node": 2, "told_by": 2, "term": 1, "leader": 1, "changing": false,
         "rules": state::RULES.0, "members": ([1, 2, 3].map(member)),
     });
     let local: ClusterBody = serde_json::from_value(cluster).unwrap();
@@ -30,6 +30,7 @@ fn healthy() -> Facts {
             "term": 1, "leader": 1, "commit_index": 1, "applied_index": 1, "revision": 1,
             "last_log_index": 1, "first_log_index": 1, "log_size_bytes": 1, "db_size_bytes": 1,
             "db_live_bytes": 1, "keys": 1, "alarms": [], "version": "0.4.0", "uptime_seconds": 1,
+            "replaced": [], "rules": 1, "knows_rules": 1, "upgrade_held": false,
         });
         let disk = DiskSpace {
             holds: vec!["database".into()],

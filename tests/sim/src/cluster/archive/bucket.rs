@@ -24,7 +24,6 @@ pub(super) struct SimBucket {
     pub(super) process: Rc<Process>,
     pub(super) url: String,
     pub(super) recipients: String,
-    pub(super) compresses: bool,
 }
 
 /// Where a request goes, and what its sender knew at that time.
@@ -276,7 +275,7 @@ impl Bucket for SimBucket {
 
     async fn upload(&self, stem: &str, mut plain: Vec<u8>) -> Result<(String, u64), Fault> {
         let content = Content::parse(&plain);
-        let mut extension = String::from(if self.compresses { layout::COMPRESSED } else { "" });
+        let mut extension = String::from(layout::COMPRESSED);
         if !self.recipients.is_empty() {
             // Encryption never gives the same bytes twice.
             plain.extend(self.task.below(u64::MAX).to_le_bytes());

@@ -45,7 +45,7 @@ impl Sim {
     ///
     /// Nothing is checked between a change of the mount and the next check, or
     /// if a copy has written and a claim was lost.
-    pub(super) fn check_status(&mut self, machine: usize, seen: &Observed, status: &BackupsBody) {
+    pub(super) fn check_status(&mut self, machine: usize, status: &BackupsBody) {
         let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
             return assert!(status.ranges.is_empty(), "ranges without a check");
         };
@@ -56,13 +56,13 @@ impl Sim {
             return;
         }
         let is_recorded = self.archive.history.last().tables.url() == Some(url);
-        if is_recorded && seen.has_records && machine != COPY {
+        if is_recorded && machine != COPY {
             self.note_reported(url, mount, &status.corrupt);
         }
         if status.ranges.is_empty() {
             return;
         }
-        self.count(if seen.has_records { "checked statuses" } else { "statuses in held upgrades" });
+        self.count("checked statuses");
         self.archive.volume(url, mount);
         let has_foreign = !self.foreign_points(machine, url, |_| began).is_empty();
         let is_excused = |copy: &ClusterCopy| copy.has_lost_claim && has_foreign;
@@ -221,10 +221,6 @@ impl Sim {
     ) {
         self.archive.uploaded_us = self.now;
         let history = self.archive.history_of(route.machine);
-        let is_new_format = name.contains(layout::COMPRESSED) || matches!(content, Content::Claim);
-        if is_new_format && !history.last().has_records {
-            return self.violate(route.machine, &format!("uploads {name} during a held upgrade"));
-        }
         let Some((range, chain)) = content.extent() else { return };
         let url = &route.url;
         // A full backup waits for each check, but the log does not.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use archiver::Record;
 use bytes::Bytes;
-use raft::types::{EntryKind, Rules};
-use state::{Catalog, Command, Request, Table, rules};
+use raft::types::EntryKind;
+use state::{Catalog, Command, Request, Table};
 use store::Entry;
 use store::log::frame;
 
@@ -73,7 +73,6 @@ pub(super) struct Committed {
     pub(super) chain: u64,
     /// When the first node applied it.
     pub(super) at_us: u64,
-    pub(super) has_records: bool,
     pub(super) tables: Arc<Tables>,
 }
 
@@ -88,7 +87,6 @@ impl Default for History {
             term: 0,
             chain: 0,
             at_us: 0,
-            has_records: false,
             tables: Arc::default(),
         }])
     }
@@ -131,8 +129,6 @@ impl History {
         let mut frame = Vec::new();
         let Entry { id, kind, time_ms, payload, .. } = entry;
         let chain = frame::encode(*id, *kind, *time_ms, before.chain, payload, &mut frame);
-        let is_upgrade = *kind == EntryKind::Rules
-            && Rules::decode(payload).expect("rules") >= rules::ARCHIVE_RECORD;
         let mut tables = Arc::clone(&before.tables);
         if *kind == EntryKind::Command
             && let Some(Request { command, .. }) = Request::decode(payload)
@@ -148,7 +144,6 @@ impl History {
             term: id.term.0,
             chain,
             at_us: now_us,
-            has_records: before.has_records || is_upgrade,
             tables,
         });
     }

@@ -14,7 +14,7 @@ use archiver::{
 use bytes::Bytes;
 use engine::ArchiveLog;
 use raft::types::Membership;
-use state::{Catalog, ClusterEvent, Table, rules};
+use state::{Catalog, ClusterEvent, Table};
 
 use super::bucket::SimBucket;
 use super::history::Tables;
@@ -80,7 +80,6 @@ impl Process {
             applied,
             voters: 1,
             is_voter: true,
-            has_records: true,
             record: tables.record.clone(),
             record_version: tables.record_version,
             configured: Arc::new(Configured {
@@ -158,7 +157,6 @@ impl Sim {
             Observed {
                 voters: voters(raft.membership()).count(),
                 is_voter: raft.membership().is_voter(raft.id()),
-                has_records: view.rules() >= rules::ARCHIVE_RECORD,
                 ..process.observe(leads, view.applied().0, tables)
             }
         };
@@ -174,7 +172,7 @@ impl Sim {
         let archiver = &self.host(machine)?.archiver;
         let Some(target) = archiver.target(&seen) else { return Some(BackupsBody::default()) };
         let status = archiver.describe(&seen, &target.url, self.now / 1000);
-        self.check_status(machine, &seen, &status);
+        self.check_status(machine, &status);
         Some(status)
     }
 
@@ -405,13 +403,12 @@ impl Host for SimHost {
             .map(|number| Part { index: *index, chain: *chain, number, count }.encode()))
     }
 
-    fn open(&self, target: &Target, compresses: bool) -> Result<SimBucket, Fault> {
+    fn open(&self, target: &Target) -> Result<SimBucket, Fault> {
         Ok(SimBucket {
             task: self.task.clone(),
             process: Rc::clone(&self.process),
             url: target.url.clone(),
             recipients: target.recipients.clone(),
-            compresses,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use archiver::Record;
 use bytes::Bytes;
-use state::{Catalog, Table, rules};
+use state::{Catalog, Table};
 
 use super::history::{ENCRYPT_TO, URL};
 use super::host::Files;
@@ -81,7 +81,7 @@ async fn update(
 ) -> bool {
     let updated = task.call(async move |task, node| {
         let read = task.read(node, move |sim| {
-            let view = sim.local_view(node).filter(|it| it.rules() >= rules::ARCHIVE_RECORD)?;
+            let view = sim.local_view(node)?;
             Some((view.catalog(table).ok()?, view.applied().0))
         });
         let (mut catalog, applied) = read.await?;

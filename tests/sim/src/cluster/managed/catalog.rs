@@ -5,8 +5,7 @@ use credentials::agent::ClusterMembers;
 use credentials::enrollment::{EnrollmentError, Records};
 use credentials::pki::{Hosts, Roster};
 use engine::{Answer, Event, MemberChange, MembershipError};
-use raft::types::Rules;
-use state::{Catalog, Table, View, rules};
+use state::{Catalog, Table, View};
 use store::StoreError;
 
 use super::CLUSTER;
@@ -24,7 +23,6 @@ pub(super) struct LocalState {
     pub(super) members: Option<ClusterMembers>,
     pub(super) extra_hosts: Option<Hosts>,
     pub(super) highest_id: u64,
-    pub(super) rules: Rules,
 }
 
 impl LocalState {
@@ -58,7 +56,6 @@ impl Sim {
             members: members_in(&view),
             extra_hosts: extra_hosts_in(&view).ok()?,
             highest_id: view.highest_member_id().ok()?,
-            rules: view.rules(),
         })
     }
 }
@@ -106,12 +103,12 @@ pub(super) async fn change_members(task: &Task, node: usize, change: MemberChang
     }
 }
 
-/// Retries until the catalog has a roster. An upgrade may have to finish first.
+/// Retries until the catalog has a roster.
 pub(super) async fn store_first_roster(task: &Task, roster: Roster) {
     loop {
         let mut records = Records { roster: roster.clone(), tokens: [].into() };
         let stored = task.call(async move |task, node| {
-            let mut state = read(task, node).await.filter(|it| it.rules >= rules::CATALOG)?;
+            let mut state = read(task, node).await?;
             if state.roster().is_some() {
                 return Some(true);
             }

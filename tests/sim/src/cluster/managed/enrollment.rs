@@ -8,7 +8,6 @@ use credentials::enrollment::{Creator, EnrollmentError, JoinRequest, JoinStep, t
 use credentials::pki::{Hosts, Roster, Rotation, SigningKey};
 use engine::MemberChange;
 use raft::types::NodeId;
-use state::rules;
 
 use super::catalog::{self, change_members};
 use super::pki::{Identity, Machine, SimKey, sign};
@@ -184,8 +183,7 @@ async fn enroll(
         {
             return Some(Err(EnrollmentError::StillRunning(old)));
         }
-        let can_endorse = state.rules >= rules::ENDORSEMENTS;
-        or_reject!(admit(task, node, &request, state.highest_id, can_endorse).await?);
+        or_reject!(admit(task, node, &request, state.highest_id).await?);
     }
     let roster = catalog::read(task, node).await?.roster()?;
     let id = or_reject!(request.assigned_id(&roster));
@@ -206,7 +204,6 @@ async fn admit(
     node: usize,
     request: &JoinRequest,
     highest_id: u64,
-    can_endorse: bool,
 ) -> Option<Result<(), EnrollmentError>> {
     let mut has_token = false;
     let claimed = catalog::update(task, node, |records| {
@@ -230,12 +227,9 @@ async fn admit(
                 record_admission(task, request).await;
             }
             JoinStep::Register(id) => {
-                let own = task.with(move |sim| {
-                    sim.managed.unendorsed.extend((!can_endorse).then_some(id));
-                    Some(sim.identity(node)?.key.clone())
-                });
+                let own = task.with(move |sim| Some(sim.identity(node)?.key.clone()));
                 let own = own.await;
-                let signer = own.as_ref().filter(|_| can_endorse);
+                let signer = own.as_ref();
                 or_reject!(
                     catalog::update(task, node, |it| request.register(it, id, signer)).await?
                 );

@@ -1,6 +1,6 @@
 //! An operator who changes the cluster setting `tls.extra_hosts`.
 
-use state::{Table, rules};
+use state::Table;
 
 use super::catalog::EXTRA_HOSTS;
 use crate::cluster::catalog::commit;
@@ -11,12 +11,8 @@ pub(super) async fn operate(task: Task) {
     while task.is_chaos() {
         let host = format!("balancer-{}", task.now_us());
         let stored = task.call(async move |task, node| {
-            let read = task.read(node, move |sim| {
-                let view = sim.local_view(node)?;
-                view.catalog(Table::Settings)
-                    .ok()
-                    .filter(|_| view.rules() >= rules::CLUSTER_SETTINGS)
-            });
+            let read =
+                task.read(node, move |sim| sim.local_view(node)?.catalog(Table::Settings).ok());
             let mut settings = read.await?;
             settings.rows.insert(EXTRA_HOSTS.into(), host.into());
             commit(task, node, Table::Settings, settings).await

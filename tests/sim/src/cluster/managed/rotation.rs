@@ -8,7 +8,7 @@ use credentials::agent::{
 };
 use credentials::pki::{Hosts, SigningKey};
 use credentials::stored::Credential;
-use state::{Table, rules};
+use state::Table;
 
 use super::catalog::{self, extra_hosts_in, members_in};
 use super::pki::{Identity, SimKey, sign, url_at};
@@ -163,13 +163,8 @@ impl Agent {
             AgentStep::ReadCurrent => {
                 let state = catalog::read(&self.task, self.node).await?;
                 let roster = state.roster();
-                let can_replace_keys = state.rules >= rules::MEMBER_KEY_ROTATION;
-                let current = CurrentState {
-                    members: state.members,
-                    extra_hosts: state.extra_hosts,
-                    can_replace_keys,
-                    can_endorse: state.rules >= rules::ENDORSEMENTS,
-                };
+                let current =
+                    CurrentState { members: state.members, extra_hosts: state.extra_hosts };
                 self.state.borrow_mut().read_current(roster, current);
             }
             AgentStep::Renew(request) => {
@@ -190,7 +185,7 @@ impl Agent {
                 let node = self.node;
                 self.task.with(move |sim| sim.machine(node).ca_keys = keys).await;
             }
-            AgentStep::CreateCa { .. } => {
+            AgentStep::CreateCa => {
                 self.loses_ca_key = self.task.fails(2);
                 let key = SimKey::generate(&self.task);
                 self.state.borrow_mut().created_ca(key.authority(), key);

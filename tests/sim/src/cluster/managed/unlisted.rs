@@ -32,8 +32,7 @@ impl Sim {
         Ok(false)
     }
 
-    /// `node` must record the member for `mmapd recover`. If no chain can lead to that member, an
-    /// operator copies its roster once the faults have ended, as the nodes' messages advise.
+    /// `node` must record the member for `mmapd recover`.
     fn reject_member(&mut self, node: usize, from: usize) -> Result<(), Violation> {
         let [server, client] = [node, from].map(|it| self.identity(it).expect("credentials"));
         let sender = id_of(from);
@@ -45,14 +44,6 @@ impl Sim {
             || newer.newer_than(&server.roster).next().is_some();
         if !is_known {
             return Err(Violation(format!("a recovery on {} would not ask {sender}", id_of(node))));
-        }
-        let newest_listed = server.roster.members.keys().max().copied().unwrap_or(0);
-        let has_gap =
-            self.managed.unendorsed.iter().any(|id| (newest_listed + 1..=sender.0).contains(id));
-        if has_gap && !self.chaos && client.lists(server) {
-            self.machine(node).saved.roster = client.roster.clone();
-            self.report.managed.copied_rosters += 1;
-            return self.kill(node);
         }
         Ok(())
     }
