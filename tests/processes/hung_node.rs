@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::{Client, LockOptions};
 use rustix::process::{Pid, Signal, kill_process};
-use support::process::{Cluster, stays, wait};
+use support::process::{Cluster, Node, stays, wait};
 use support::programs::mmapctl;
 
 const TTL: Duration = Duration::from_secs(5);
@@ -77,6 +77,34 @@ fn a_node_that_comes_back_releases_no_lock_of_others() {
         info().is_some_and(|info| info.holder.token == token)
     });
     assert!(runtime.block_on(guard.release()).expect("an answer"));
+}
+
+/// The request waits in the socket of a node that hangs, while its retry is queued.
+#[test]
+fn a_request_that_a_node_reads_after_its_retry_releases_nothing() {
+    default_timeouts();
+    let cluster = Cluster::start(3, "");
+    let (leader, _) = cluster.leader_after(0);
+    let (hangs, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[leader]);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let client = Client::new([format!("http://{}", other.addr)]).expect("a URL");
+    let how = LockOptions { ttl: Some(Duration::from_mins(10)), ..LockOptions::default() };
+    let first = runtime.block_on(client.lock("jobs", &how)).expect("it is free");
+    let info = || runtime.block_on(client.lock_info("jobs")).expect("an answer");
+    let request = |node: &Node| {
+        let mut connection = node.client();
+        let body = br#"{"wait": "1m", "ttl": "10m"}"#;
+        connection.send("POST", "/v1/locks/jobs", &[("Idempotency-Key", "k")], body).expect("sent");
+        connection
+    };
+    hangs.signal(Signal::STOP);
+    drop(request(hangs));
+    let mut retry = request(other);
+    wait("it waits", || info().filter(|info| info.queue == 1));
+    hangs.signal(Signal::CONT);
+    stays(Duration::from_secs(2), "the retry waits", || info().is_some_and(|it| it.queue == 1));
+    runtime.block_on(client.unlock(&first)).expect("an answer");
+    assert!(retry.receive().expect("a response").json()["token"].is_u64());
 }
 
 #[test]

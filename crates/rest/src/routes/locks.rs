@@ -114,8 +114,15 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
     if stay_queued && (lease == 0 || request.wait.is_none()) {
         return refused("stay_queued requires lease and wait".into());
     }
-    let options =
-        LockOptions { lease, ttl_ms, owner, wait: None, stay_queued, has_idempotency_key: false };
+    let options = LockOptions {
+        lease,
+        ttl_ms,
+        owner,
+        wait: None,
+        stay_queued,
+        has_idempotency_key: false,
+        asked_at: Instant::now(),
+    };
     let Some(text) = request.wait else { return Ok(options) };
     match parse_duration(&text) {
         Some(wait) if wait <= most || stay_queued => {

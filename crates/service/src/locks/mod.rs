@@ -31,6 +31,8 @@ pub struct LockOptions {
     pub stay_queued: bool,
     /// A retry finds the same lease and the same place in the queue.
     pub has_idempotency_key: bool,
+    /// When this node received the request.
+    pub asked_at: Instant,
 }
 
 /// The leader's result for a lock request.
@@ -95,16 +97,7 @@ pub async fn claim(
         // Another request with the same lease is waiting.
         (None, None) => Err(conflict(context, name, None)),
         (None, Some(wait)) => {
-            let release_timeout = context.config.limits.request_timeout;
-            let queued = QueuedLock::new(
-                context.handle.clone(),
-                name.clone(),
-                ticket,
-                lease,
-                Instant::now() + wait,
-                release_timeout,
-                options.stay_queued,
-            );
+            let queued = QueuedLock::new(context, name.clone(), (ticket, lease), wait, &options);
             wait_in_queue(context, queued, name, &options, disconnected).await
         }
     }

@@ -16,8 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::LockOptions;
 use crate::error::ApiError;
-use crate::log_late;
+use crate::{RequestContext, log_late};
 use replica::node::{Handle, ReadError, WriteError};
 use replica::tasks;
 use state::{Applied, Awaited, Claim, Command};
@@ -37,6 +38,10 @@ pub(crate) struct QueuedLock {
     lease: u64,
     /// When the wait is over.
     deadline: Instant,
+    /// From then on, the client may have retried on another node.
+    late_at: Instant,
+    /// Set if an earlier request with the same idempotency key has taken the place.
+    replayed_at: Option<Instant>,
     /// How long releasing the place may take.
     release_timeout: Duration,
     /// The client is responsible for the place, so it is not released on drop.
@@ -59,19 +64,32 @@ pub(crate) enum WaitError {
 
 impl QueuedLock {
     pub(crate) fn new(
-        handle: Handle,
+        context: &RequestContext,
         name: Bytes,
-        ticket: u64,
-        lease: u64,
-        deadline: Instant,
-        release_timeout: Duration,
-        is_claimed: bool,
+        (ticket, lease): (u64, u64),
+        wait: Duration,
+        options: &LockOptions,
     ) -> Self {
-        Self { handle, name, ticket, lease, deadline, release_timeout, is_claimed }
+        let now = Instant::now();
+        Self {
+            handle: context.handle.clone(),
+            name,
+            ticket,
+            lease,
+            deadline: now + wait,
+            // The node may have hung while it proposed the request.
+            late_at: options.asked_at + wait + LATE,
+            replayed_at: context.origin.replay.get().map(|_| now),
+            release_timeout: context.config.limits.request_timeout,
+            is_claimed: options.stay_queued,
+        }
     }
 
+    /// Whether the client may have resumed the place on another node. If this node hung before it
+    /// read the request, only the replay shows that, with a client that is gone at once.
     fn is_late(&self) -> bool {
-        self.deadline.elapsed() > LATE
+        let now = Instant::now();
+        now > self.late_at || self.replayed_at.is_some_and(|at| now < at + NOTICE)
     }
 
     /// Waits until the place is at the head of the queue, which makes the client the holder.
