@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::lost_databases::damage;
-use crate::support::process::{Cluster, Node, free_port, wait};
+use crate::support::process::{Cluster, Node, free_port};
 use crate::support::programs::{code_and_text, mmapd};
 
 fn run(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
@@ -126,7 +126,7 @@ fn verify_rejects_corrupt_data_inside_valid_checksums() {
     let released = tempfile::tempdir().expect("a directory");
     crate::support::released::unpack(released.path());
     let file = fs::read(released.path().join("exports/online.backup")).expect("a backup");
-    check_corruption_inside_valid_checksums(file, true, "page");
+    check_corruption_inside_valid_checksums(file, true, "the checksum does not match");
 
     let cluster = Cluster::start(1, "");
     let mut client = cluster.nodes[0].client();

@@ -455,7 +455,9 @@ fn health_says_what_a_node_waits_for_and_does_not_advise_itself() {
 
 #[test]
 fn the_files_of_a_bootstrap_are_not_counted_as_maps_of_the_database() {
-    let [single, cluster] = [1, 3].map(|size| Cluster::start(size, ""));
+    // Each activation maps the database, and a new cluster may need two without a hold.
+    let [single, cluster] =
+        [1, 3].map(|size| Cluster::start(size, "[cluster]\nhold_upgrade = true"));
     let [single, member] = [&single.nodes[0], &cluster.nodes[0]];
     let maps = |node: &Node| metric(node.addr, r#"mmapd_mmap_remaps_total{file="db"}"#).unwrap();
     assert_eq!(maps(member), maps(single));

@@ -1,12 +1,11 @@
 //! JWTs and expiring tokens on clusters.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use testing::jwt::SIGNERS;
 
 use crate::accounts::{ask, begin, ok, set_tokens};
-use crate::support::jwt::{Issuer, binding, fixed_issuer, token};
+use crate::support::jwt::{Issuer, binding};
 use crate::support::process::{Cluster, Node, wait, wait_for_newest_rules};
-use crate::support::timing::default_timeouts;
 
 fn start(size: u64, settings: &str) -> Cluster {
     let mut cluster = Cluster::new(size, settings);

@@ -248,7 +248,7 @@ fn a_held_upgrade_keeps_the_feature_version_of_the_last_listed_release() {
     let previous = Release::previous();
     // Until a change needs a new feature version, this binary has that of the previous release.
     assert!(!previous.is_outdated() || previous.rules == u64::from(state::PREVIOUS_RULES.0));
-    assert!(!previous.is_outdated() || engine::WAYS_TO_UPGRADE.contains(previous.version));
+    assert!(!previous.is_outdated() || replica::node::WAYS_TO_UPGRADE.contains(previous.version));
 }
 
 fn today() -> PathBuf {

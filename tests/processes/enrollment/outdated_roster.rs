@@ -8,7 +8,9 @@ use credentials::stored::StoredRoster;
 use super::recover::{RECOVER, assert_has, finding, three_machines};
 use super::site::Site;
 use crate::support::process::wait;
+use crate::support::programs::MMAPD;
 use crate::support::timing::quick_elections;
+use crate::upgrade::Release;
 
 /// Node 3, which is stopped in these tests.
 const OUTDATED: usize = 2;
@@ -29,8 +31,8 @@ fn stop_outdated(site: &mut Site) {
 }
 
 /// Starts the next machine, and waits until the voters are these.
-fn join(site: &mut Site, options: &str, voters: &[u64]) {
-    site.start(site.nodes.len(), &format!("join {} {options}", site.join_token()));
+fn join(site: &mut Site, voters: &[u64]) {
+    site.start(site.nodes.len(), &format!("join {}", site.join_token()));
     site.wait_for_voters(voters);
     site.ok("mmapctl login");
 }
@@ -87,8 +89,8 @@ fn it_completes_a_quorum_after_the_cluster_grew_to_five_during_a_rotation() {
         "curl -fsS --cacert 0/data/tls/ca.pem -H 'Authorization: Bearer {token}' -X POST \
          https://$M0/v1/cluster/ca/rotate"
     ));
-    join(&mut site, "", &[1, 2, 3, 4]);
-    join(&mut site, "", &[1, 2, 3, 4, 5]);
+    join(&mut site, &[1, 2, 3, 4]);
+    join(&mut site, &[1, 2, 3, 4, 5]);
     site.ok("mmapctl put meanwhile 1");
     wait("the new members know each other", || {
         [3, 4].iter().all(|it| roster(&site, *it).members.len() == 5).then_some(())
@@ -112,12 +114,12 @@ fn it_rejoins_a_leader_after_both_its_peers_and_one_successor_were_replaced() {
     quick_elections();
     let mut site = three_machines();
     stop_outdated(&mut site);
-    join(&mut site, "", &[1, 2, 3, 4]);
+    join(&mut site, &[1, 2, 3, 4]);
     remove(&mut site, 1, &[2, 3, 4]);
-    join(&mut site, "", &[2, 3, 4, 5]);
+    join(&mut site, &[2, 3, 4, 5]);
     remove(&mut site, 2, &[3, 4, 5]);
     // Node 3 has never heard of the member that vouches for node 6.
-    join(&mut site, "", &[3, 4, 5, 6]);
+    join(&mut site, &[3, 4, 5, 6]);
     remove(&mut site, 4, &[3, 5, 6]);
     site.ok("mmapctl put meanwhile 1");
     wait("node 6 leads", || site.run("mmapctl leader --transfer 6").ok());
@@ -134,9 +136,9 @@ fn a_recovery_hears_the_members_that_replaced_its_peers_and_can_be_undone() {
     let mut site = three_machines();
     site.ca_key(OUTDATED);
     stop_outdated(&mut site);
-    join(&mut site, "", &[1, 2, 3, 4]);
+    join(&mut site, &[1, 2, 3, 4]);
     remove(&mut site, 1, &[2, 3, 4]);
-    join(&mut site, "", &[2, 3, 4, 5]);
+    join(&mut site, &[2, 3, 4, 5]);
     remove(&mut site, 2, &[3, 4, 5]);
     site.ok("mmapctl put meanwhile 1");
     let credentials = || site.ok("cat 2/data/tls/* | cksum");
@@ -193,31 +195,39 @@ fn a_removed_voter_with_the_ca_key_adds_no_member() {
     wait("node 1 adopts it", || roster(&site, 0).members.contains_key(&9).then_some(()));
 }
 
-/// Three members. Node 3 is stopped, and can verify no endorsement: it is like a member that missed
-/// joins under a release before 0.7.0, which stored none.
+/// Three members of the last release that stored no endorsements. Node 3 is stopped.
 fn without_endorsements() -> Site {
     quick_elections();
-    let mut site = Site::new().bootstrap(1, "");
+    let mut site = Site::new();
+    site.program = Release::named("0.6.0").binary();
+    site = site.bootstrap(1, "");
     site.start(1, &format!("join {}", site.join_token()));
-    join(&mut site, "", &[1, 2, 3]);
+    join(&mut site, &[1, 2, 3]);
     site.ca_key(OUTDATED);
     stop_outdated(&mut site);
-    let mut saved = roster(&site, OUTDATED);
-    for id in [1, 2] {
-        let other = PrivateKey::generate().expect("a key").public();
-        saved.members.get_mut(&id).expect("a member").key = other;
-    }
-    fs::write(site.path("2/data/tls/roster.json"), StoredRoster::encode(&saved)).expect("a file");
     site
 }
 
+/// Stops all machines, and starts these with the current release.
+fn upgrade(site: &mut Site, machines: &[usize]) {
+    for node in &mut site.nodes {
+        if node.runs() {
+            node.kill();
+        }
+        node.program = MMAPD.into();
+    }
+    machines.iter().for_each(|machine| site.restart(*machine));
+}
+
 #[test]
-fn a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
+fn without_endorsements_a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
     let mut site = without_endorsements();
-    join(&mut site, "", &[1, 2, 3, 4]);
-    join(&mut site, "", &[1, 2, 3, 4, 5]);
+    join(&mut site, &[1, 2, 3, 4]);
+    join(&mut site, &[1, 2, 3, 4, 5]);
     remove(&mut site, 2, &[1, 3, 4, 5]);
     remove(&mut site, 1, &[3, 4, 5]);
+    upgrade(&mut site, &[3, 4]);
     wait("node 4 leads", || site.run("mmapctl leader --transfer 4").ok());
     assert_has(&site.ok("mmapd recover --dir 2/data"), &["start it and check"]);
 
@@ -231,15 +241,16 @@ fn a_recovery_asks_a_newer_follower_that_never_contacted_the_node() {
 }
 
 #[test]
+#[ignore = "runs released binaries: .ci/long older-upgrades"]
 fn without_endorsements_no_message_leads_to_the_outdated_member() {
     let mut site = without_endorsements();
-    join(&mut site, "", &[1, 2, 3, 4]);
+    join(&mut site, &[1, 2, 3, 4]);
     remove(&mut site, 2, &[1, 3, 4]);
     site.ok("mmapctl put meanwhile 1");
-    site.nodes[0].kill();
-    site.restart(OUTDATED);
+    upgrade(&mut site, &[3, OUTDATED]);
 
-    let old = roster(&site, OUTDATED);
+    let [old, new] = [OUTDATED, 3].map(|it| roster(&site, it));
+    assert_eq!(new.endorsements, []);
     let rejection = format!("its roster has version {}, and this node's has", old.version);
     wait("node 4 explains the 401", || site.output(3).find(&rejection));
     wait("node 3 records node 4", || site.output(OUTDATED).find("joined after this node's roster"));

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use crate::net::Net;
 use crate::support::process::{Node, free_port, wait};
-use crate::support::programs::shell;
+use crate::support::programs::{MMAPD, shell};
 use crate::support::timing::no_pauses;
 
 pub(super) struct Site {
@@ -16,6 +16,8 @@ pub(super) struct Site {
     pub(super) nodes: Vec<Node>,
     /// Each machine's network namespace and address.
     pub(super) places: Vec<(Option<String>, SocketAddr)>,
+    /// The `mmapd` of the nodes that are set up from now on.
+    pub(super) program: PathBuf,
     home: tempfile::TempDir,
 }
 
@@ -24,7 +26,12 @@ impl Site {
         // By default, `mmapctl` and `join` give up if a TLS handshake takes 2 s.
         no_pauses();
         let places = (0..6).map(|_| (None, ([127, 0, 0, 1], free_port()).into())).collect();
-        Self { nodes: Vec::new(), places, home: tempfile::tempdir().expect("a directory") }
+        Self {
+            nodes: Vec::new(),
+            places,
+            program: MMAPD.into(),
+            home: tempfile::tempdir().expect("a directory"),
+        }
     }
 
     /// Puts each machine into one of the network's namespaces.
@@ -56,7 +63,7 @@ impl Site {
         let args: Vec<_> = line.split_whitespace().collect();
         let mut node =
             Node::new(machine as u64 + 1, address.port(), &self.path(&machine.to_string()), &args);
-        node.space = space;
+        (node.space, node.program) = (space, self.program.clone());
         if machine < self.nodes.len() {
             self.nodes[machine] = node
         } else {

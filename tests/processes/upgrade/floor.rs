@@ -38,7 +38,7 @@ fn an_old_backup_is_restored_with_a_hold() {
         cluster.nodes.iter().for_each(|node| restore_version(version, &node.dir, &CONFIG));
         // Also after a start that found no majority.
         cluster.nodes[0].spawn();
-        wait("it listens", || cluster.nodes[0].status());
+        wait("it listens", || cluster.nodes[0].client().get("/livez").ok());
         cluster.nodes[0].kill();
         let (code, message) = check_config(&cluster.nodes[0]);
         assert!(code == Some(0) && !message.contains("feature version"), "{message}");
@@ -104,7 +104,7 @@ fn a_node_beside_older_members_says_what_to_do_and_can_go_back() {
         let reason = wait("it names an older member", || {
             Some(node.client().get("/readyz").ok()?.text()).filter(|it| it.contains(&old))
         });
-        assert!(reason.contains(engine::WAYS_TO_UPGRADE), "{reason}");
+        assert!(reason.contains(replica::node::WAYS_TO_UPGRADE), "{reason}");
         assert!(node.log_tail().contains(&old), "{}", node.log_tail());
         let write = node.client().ask("PUT", "/v1/keys/lost?timeout=1s", &[], b"1");
         assert_eq!(write.expect("a response").status, 503);
