@@ -32,7 +32,8 @@ pub(super) fn check_hold(config: &Config) -> Result<(), Fatal> {
 pub(super) fn warning(config: &Config) -> Option<String> {
     let Peeked { promised, state, .. } = old_database(config)?;
     let members = membership_of(&state.membership, &Membership::of(node_ids(&config.members())));
-    (state.applied.index.0 > 0 && members.members().len() > 1).then(|| {
+    let is_new = promised == Rules::FIRST && state.applied.index.0 == 0;
+    (!is_new && members.members().len() > 1).then(|| {
         format!(
             "this data has feature version {promised}, and a rolling upgrade to this release needs \
              {PREVIOUS_RULES}: {WAYS_TO_UPGRADE}"

@@ -89,10 +89,10 @@ fn a_node_beside_older_members_says_what_to_do_and_can_go_back() {
         wait_for_rules(&cluster, release.rules);
         put(&cluster.nodes[0], "before");
         let node = &mut cluster.nodes[0];
-        restart(node, release.binary());
-        let (code, message) = check_config(node);
-        assert!(code == Some(0) && message.contains("a rolling upgrade"), "{message}");
+        // Before its first checkpoint, a database of 0.1.0 looks new.
         if release.rules > 1 {
+            let (code, message) = check_config(node);
+            assert!(code == Some(0) && message.contains("a rolling upgrade"), "{message}");
             rejects_a_hold(node);
         } else {
             node.stop();
