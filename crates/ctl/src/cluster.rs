@@ -106,9 +106,21 @@ async fn upgrade(common: &Common, mut all: Members, finalize: bool) -> Result<()
     if common.output == Output::Json {
         return show::json(&upgrade);
     }
+    // A node of this release serves only under its own feature version and the one before.
+    let has_others =
+        all.members.iter().filter_map(|it| it.version.as_ref()).any(|it| it != api::VERSION);
+    let is_too_new = |it: &client::Member| {
+        has_others
+            && it.version.as_deref() == Some(api::VERSION)
+            && it
+                .knows_rules
+                .is_some_and(|known| known > upgrade.rules + u8::from(!it.upgrade_held))
+    };
     let row = |it: &client::Member| {
         let id = it.id;
-        let state = if upgrade.outdated.contains(&id) {
+        let state = if is_too_new(it) {
+            "too new, serves nothing".into()
+        } else if upgrade.outdated.contains(&id) {
             "too old, receives no entries".into()
         } else if upgrade.waits_for.contains(&id) {
             "waited for".into()
@@ -127,6 +139,11 @@ async fn upgrade(common: &Common, mut all: Members, finalize: bool) -> Result<()
     let held = all.members.iter().filter(|it| it.upgrade_held);
     let newest_held = held.filter_map(|it| it.knows_rules).max();
     show::line(&match upgrade.next {
+        _ if all.members.iter().any(is_too_new) => format!(
+            "feature version {rules} is too old for a rolling upgrade to {}; see \"Older releases\" \
+             in docs/operations.md",
+            api::VERSION
+        ),
         None if upgrade.outdated.is_empty() => {
             format!("feature version {rules}: the upgrade is complete")
         }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::files::contents;
 use crate::support::process::{Cluster, Node, wait};
-use crate::support::programs::{code_and_text, mmapd};
+use crate::support::programs::{code_and_text, mmapctl, mmapd};
 use crate::support::released::restore_version;
 use crate::support::timing::default_timeouts;
 
@@ -117,6 +117,16 @@ fn a_node_beside_older_members_says_what_to_do_and_can_go_back() {
         wait("the others serve", || {
             cluster.nodes[1].client().put("meanwhile", "1").ok().filter(|it| it.status < 300)
         });
+
+        // `mmapctl` need not understand the responses of earlier releases.
+        if release.rules == FLOOR - 1 {
+            let says = |args: &[&str]| {
+                code_and_text(mmapctl(cluster.nodes[0].addr.to_string()).args(args)).1
+            };
+            let upgrade = says(&["cluster", "upgrade"]);
+            assert!(upgrade.contains("too old for a rolling upgrade"), "{upgrade}");
+            wait("the cause", || says(&["health"]).find("serves nothing"));
+        }
 
         restart(&mut cluster.nodes[0], release.binary());
         assert_eq!(cluster.nodes[0].client().list("").expect("a listing"), ["before", "meanwhile"]);

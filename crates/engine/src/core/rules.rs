@@ -41,8 +41,8 @@ pub(super) type MemberRules = BTreeMap<NodeId, Rules>;
 const FINALIZE_TICKS: u64 = 40;
 
 /// What to do about members or data below the floor.
-pub const WAYS_TO_UPGRADE: &str = "first upgrade all members to 0.8.0, finalize a held upgrade, and \
-    start or remove absent members; or take a backup, stop all members, and start them with this \
+pub const WAYS_TO_UPGRADE: &str = "first complete the upgrade to 0.8.0, for which `mmapctl cluster \
+    upgrade` shows what is missing; or take a backup, stop all members, and start them with this \
     release, without cluster.hold_upgrade";
 
 /// An upgrade that this node holds.
@@ -138,10 +138,12 @@ impl<W> Core<W> {
             }
             self.member_rules.insert(from, rules);
             if rules < self.floor() {
+                let remedy =
+                    if self.is_below_floor() { WAYS_TO_UPGRADE } else { "upgrade that node" };
                 telemetry::log!(
                     WARN,
                     "ignoring node {}, which announces feature version {rules}; this release needs \
-                     {PREVIOUS_RULES}: {WAYS_TO_UPGRADE}",
+                     {PREVIOUS_RULES}: {remedy}",
                     from.0
                 );
             }

@@ -5,7 +5,8 @@ use super::{Facts, ListedNode, Report, links, progress};
 use api::answers::Member;
 use api::findings::{self, Alarm, Effect};
 use api::health::Severity::{Advice, Failure, Unknown};
-use replica::node::count_voters;
+use replica::node::{WAYS_TO_UPGRADE, count_voters};
+use state::PREVIOUS_RULES;
 
 /// Under full load, a healthy follower can be tens of thousands of entries behind.
 const LAG_MAX: u64 = 100_000;
@@ -71,6 +72,14 @@ fn is_catching_up(report: &Report) -> bool {
 
 fn is_too_old(facts: &Facts, member: &Member) -> bool {
     member.knows_rules.is_some_and(|known| known < facts.cluster().rules)
+}
+
+/// It runs this release, and an older leader keeps the cluster below the floor.
+fn is_too_new(facts: &Facts, report: &Report, leader: u64) -> bool {
+    let is_current = |report: &Report| report.status.version == api::VERSION;
+    facts.cluster().rules < PREVIOUS_RULES.0
+        && is_current(report)
+        && !facts.reports.get(&leader).is_some_and(is_current)
 }
 
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
@@ -170,6 +179,13 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
             facts.cluster().rules
         );
         found.add(Failure, findings::MEMBER_TOO_OLD, Some(*id), observed);
+    } else if is_too_new(facts, report, leader) {
+        let observed = format!(
+            "Node {id} serves nothing, because the cluster has feature version {}, and its release \
+             needs {PREVIOUS_RULES}: {WAYS_TO_UPGRADE}.",
+            facts.cluster().rules
+        );
+        found.add(Failure, findings::MEMBER_NOT_SERVING, Some(*id), observed);
     } else if report.raises(Alarm::NoSpace)
         || progress::waits_for_log(report)
         || report.is_unavailable()
