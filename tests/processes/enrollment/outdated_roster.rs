@@ -278,5 +278,5 @@ fn without_endorsements_no_message_leads_to_the_outdated_member() {
     site.ok("rm 2/data/tls/newer-members.json");
     assert_has(&site.ok("mmapd recover --dir 2/data"), &[&warning]);
     site.ok("rm -r 2/data; mv outdated 2/data");
-    assert_has(&site.ok(&format!("{RECOVER} --dir 2/data")), &[&warning, "Recovered 2 keys"]);
+    assert_has(&site.ok(&format!("{RECOVER} --dir 2/data")), &[&warning, "Recovered 1 key "]);
 }

@@ -241,13 +241,6 @@ impl Sim {
         then: AfterRead,
         view: Option<View>,
     ) -> Result<(), Violation> {
-        let SimNode { id, rules, .. } = self.nodes[node];
-        if let Some(active) = view.as_ref().map(View::rules)
-            && rules == NEWEST
-            && active < state::PREVIOUS_RULES
-        {
-            return Err(Violation(format!("{id} serves under feature version {active}")));
-        }
         let access = self.frontend(node).access.current();
         match (then, view) {
             (AfterRead::Authenticate(call, token, operation), Some(_))
@@ -468,6 +461,13 @@ impl Sim {
         match (waiting, answer) {
             (Waiting::Read(then, _), Answer::Readable) => {
                 let view = self.guarded_view(node);
+                let SimNode { id, rules, .. } = self.nodes[node];
+                if let Some(active) = view.as_ref().map(View::rules)
+                    && rules == NEWEST
+                    && active < state::PREVIOUS_RULES
+                {
+                    return Err(Violation(format!("{id} serves under feature version {active}")));
+                }
                 self.after_read(node, then, view)
             }
             (Waiting::Read(then, _), _) if self.core(node).unavailable().is_some() => {

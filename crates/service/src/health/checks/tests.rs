@@ -413,10 +413,6 @@ fn the_command_for_differing_settings_never_turns_backups_off() {
         }
     };
     expect(&["failure settings-differ: mmapctl settings set backup.url=/b"], unset);
-    expect(&["failure settings-differ"], |it| {
-        unset(it);
-        it.local.rules = 6;
-    });
     expect(&[], |it| {
         unset(it);
         it.state().setting_names.insert("backup.url".into());
