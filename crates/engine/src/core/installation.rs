@@ -118,7 +118,9 @@ impl<W> Core<W> {
         if self.health.stateless && meta.last.index <= self.raft.commit() {
             // It replaces a lost database, and the log continues from it, so Raft has nothing to
             // decide. If it ends before the first entry of the log, the next one will be newer.
-            return Ok(self.has_entry(meta.last));
+            // A node that only lacks a later entry still serves its state, which must not go back.
+            let goes_back = meta.last.index < self.applied && !self.is_rebuilding();
+            return Ok(self.has_entry(meta.last) && !goes_back);
         }
         if from == self.us.node {
             // This node salvaged the database itself, but has received a snapshot meanwhile.
