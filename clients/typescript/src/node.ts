@@ -51,7 +51,8 @@ export function connect(target: Target = {}): Client {
 
   let saved = savedContext(context);
   // A context's credentials go only to its own endpoints.
-  if (!nodeUrls(given, saved.ca ? "https" : "http").every((url) => saved.endpoints?.includes(url))) {
+  const named = nodeUrls(given, { hasTls: Boolean(saved.ca), saved: saved.endpoints });
+  if (!named.every((url) => saved.endpoints?.includes(url))) {
     if (context) throw new ConfigError(`\`endpoints\` or MMAPD_ENDPOINTS names a node outside of context "${context}"`);
     saved = {};
   }
@@ -64,9 +65,8 @@ export function connect(target: Target = {}): Client {
   }
   const tokenCommand = command?.trim() && !token ? new TokenCommand(command, log) : undefined;
   if (tokenCommand) token = () => tokenCommand.get();
-  const scheme = cacert || saved.ca ? "https" : "http";
-  let endpoints = nodeUrls(given, scheme);
-  if (!endpoints.length) endpoints = nodeUrls(saved.endpoints ?? "127.0.0.1:3001", scheme);
+  const hints = { hasTls: Boolean(cacert || saved.ca), hasToken: Boolean(token), saved: saved.endpoints };
+  const endpoints = nodeUrls(named.length ? given : (saved.endpoints ?? "127.0.0.1:3001"), hints);
   if (options.fetch && (options.cacert || options.cert))
     throw new ConfigError("with `fetch`, configure TLS in that function");
 

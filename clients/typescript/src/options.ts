@@ -4,7 +4,7 @@ import type { Logger } from "./log.js";
 
 /** All times are in milliseconds. */
 export interface ClientOptions {
-  /** The URLs of one cluster's nodes. */
+  /** The URLs of one cluster's nodes. With a token, HOST:PORT means https unless the host is loopback. */
   endpoints: string | readonly string[];
   /** A function is called before each attempt, so it should cache the token. If it throws, the attempt is retried. */
   token?: string | (() => string | Promise<string>);

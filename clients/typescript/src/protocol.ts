@@ -84,12 +84,31 @@ export function target(request: Request, timeout: string): string {
   return `${request.path}?${pairs.join("&")}`;
 }
 
-export function nodeUrls(endpoints: string | readonly string[], scheme: string): string[] {
+/** What decides the scheme of a bare HOST:PORT. */
+interface SchemeHints {
+  hasTls?: boolean;
+  hasToken?: boolean;
+  /** The URLs of a context, which keep their scheme. */
+  saved?: readonly string[];
+}
+
+function isLoopback(url: string): boolean {
+  return URL.canParse(url) && /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(url).hostname);
+}
+
+/** The scheme is https with TLS settings, or if a token would cross the network. */
+function withScheme(address: string, { hasTls, hasToken, saved }: SchemeHints): string {
+  const [secure, plain] = [`https://${address}`, `http://${address}`];
+  if (hasTls || saved?.includes(secure)) return secure;
+  return hasToken && !saved?.includes(plain) && !isLoopback(plain) ? secure : plain;
+}
+
+export function nodeUrls(endpoints: string | readonly string[], hints: SchemeHints = {}): string[] {
   const texts = (typeof endpoints === "string" ? endpoints.split(",") : endpoints).map((text) => text.trim());
   return texts.filter(Boolean).map((given) => {
     if (given.includes("@")) throw new ConfigError("an endpoint must not contain a user or password; use a token");
     let url = given.replace(/\/+$/, "").replace(/^\w+:\/\//, (start) => start.toLowerCase());
-    if (/^[^/]*:\d+$/.test(url)) url = `${scheme}://${url.startsWith(":") ? "127.0.0.1" : ""}${url}`;
+    if (/^[^/]*:\d+$/.test(url)) url = withScheme(url.replace(/^:/, "127.0.0.1:"), hints);
     if (/^https?:\/\/[^?#]+$/.test(url) && URL.canParse(url)) return url;
     throw new ConfigError(`endpoint "${given}" is neither http(s)://HOST:PORT nor HOST:PORT`);
   });
@@ -124,6 +143,9 @@ export function isTlsFailure(error: unknown): boolean {
   return /CERT|SIGNATURE|UNKNOWN_CA/.test(String(systemError(error).code));
 }
 
+/** How OpenSSL, BoringSSL and rustls report a response in plain HTTP. */
+const NOT_TLS = /WRONG.VERSION.NUMBER|PACKET.LENGTH.TOO.LONG|InvalidContentType/i;
+
 export function transportError(url: string, cause: unknown, attempt: Scope): MmapdError {
   const { name, message, code, syscall } = systemError(attempt.isExpired ? attempt.signal.reason : cause);
   const why = message || code || cause;
@@ -132,8 +154,12 @@ export function transportError(url: string, cause: unknown, attempt: Scope): Mma
   if (isTlsFailure(cause)) {
     return new ConfigError(`TLS verification failed for ${url}: ${why}; check \`cacert\` or MMAPD_CACERT`, { cause });
   }
+  if (NOT_TLS.test(`${code} ${message}`)) {
+    const remedy = `for a node without TLS, use ${url.replace("https:", "http:")}`;
+    return new ConfigError(`the TLS handshake with ${url} failed: the response is not TLS; ${remedy}`, { cause });
+  }
   const error = new UnavailableError(`${url}: ${why}`, { cause });
-  const isUnsent = /ECONNREFUSED|ENOTFOUND|EAI_AGAIN|CONNECT_TIMEOUT|WRONG.VERSION/i.test(`${code} ${message}`);
+  const isUnsent = /ECONNREFUSED|ENOTFOUND|EAI_AGAIN|CONNECT_TIMEOUT/i.test(`${code} ${message}`);
   error.mayHaveApplied = !isUnsent && syscall !== "connect";
   error.isHung = attempt.isExpired || /CONNECT_TIMEOUT/.test(String(code));
   return error;

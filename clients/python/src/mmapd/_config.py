@@ -1,10 +1,12 @@
 """Finds endpoints and credentials by the same rules as mmapctl."""
 
+import ipaddress
 import json
 import os
 import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,16 +18,38 @@ from ._token_command import TokenCommand
 from ._variables import warn_of_ignored_variables
 
 
-def node_urls(endpoints: str | Sequence[str], scheme: str) -> list[str]:
+def node_urls(
+    endpoints: str | Sequence[str], *, has_tls: bool = False, has_token: bool = False, saved: Collection[str] = ()
+) -> list[str]:
+    """A bare HOST:PORT means https with TLS settings, or if a token would cross the network.
+
+    Without TLS settings, one of the `saved` URLs keeps its scheme.
+    """
+
+    def url_of(text: str) -> str:
+        if not re.fullmatch(r"[^/]*:\d+", text):
+            return text
+        address = f"127.0.0.1{text}" if text[0] == ":" else text
+        secure, plain = f"https://{address}", f"http://{address}"
+        if has_tls or secure in saved:
+            return secure
+        return secure if has_token and plain not in saved and not _is_loopback(address) else plain
+
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-    return [_node_url(text.strip().rstrip("/"), scheme) for text in texts if text.strip()]
+    return [_checked_url(url_of(text.strip().rstrip("/"))) for text in texts if text.strip()]
 
 
-def _node_url(text: str, scheme: str) -> str:
+def _is_loopback(address: str) -> bool:
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
+
+
+def _checked_url(text: str) -> str:
     if "@" in text:
         raise ConfigError("an endpoint must not contain a user or password; use a token")
-    if re.fullmatch(r"[^/]*:\d+", text):
-        text = f"{scheme}://{'127.0.0.1' if text[0] == ':' else ''}{text}"
     try:
         url = httpx.URL(text)
         if url.scheme in ("http", "https") and url.host and not url.query and (url.port or 0) < 65536:
@@ -77,10 +101,11 @@ def resolve(
 
     saved = _saved_context(context)
     # A context's credentials go only to its own endpoints.
-    if not set(node_urls(endpoints, "https" if saved.get("ca") else "http")) <= set(saved.get("endpoints", [])):
+    own = saved.get("endpoints", [])
+    if not set(node_urls(endpoints, has_tls=bool(saved.get("ca")), saved=own)) <= set(own):
         if context:
             raise ConfigError(f"`endpoints` or MMAPD_ENDPOINTS names a node outside of context {context!r}")
-        saved = {}
+        saved, own = {}, []
     command = os.environ.get("MMAPD_TOKEN_COMMAND")
     if not cert and not key:
         cert, key = saved.get("cert"), saved.get("key")
@@ -90,7 +115,7 @@ def resolve(
             token = token or saved.get("token")
     if command and command.strip() and not token and not token_file:
         token = TokenCommand(command)
-    scheme = "https" if cacert or saved.get("ca") else "http"
-    urls = node_urls(endpoints, scheme) or node_urls(saved.get("endpoints") or "127.0.0.1:3001", scheme)
+    expand = partial(node_urls, has_tls=bool(cacert or saved.get("ca")), has_token=bool(token or token_file), saved=own)
+    urls = expand(endpoints) or expand(own or "127.0.0.1:3001")
     needs_tls = any(url.startswith("https:") for url in urls)
     return urls, token, token_file, tls_from(cacert, saved.get("ca", ""), cert, key) if needs_tls else None

@@ -3,6 +3,7 @@
 import base64
 import math
 import random
+import re
 import secrets
 import ssl
 import time
@@ -22,6 +23,8 @@ Query: TypeAlias = dict[str, str | bytes | int | None]
 
 # A proxy rejects the request itself with these, so a retry cannot help.
 _TOO_LARGE = (413, 414, 431)
+# How the versions of OpenSSL report a response in plain HTTP.
+_NOT_TLS = re.compile("WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|PACKET_LENGTH_TOO_LONG")
 _BY_CODE: dict[str, type[Error]] = {
     "not-found": _errors.NotFound,
     "conflict": _errors.Conflict,
@@ -118,10 +121,13 @@ def backoff(failures: int) -> float:
 
 def transport_error(url: str, cause: httpx.RequestError) -> Error:
     inner: BaseException | None = cause
-    while inner and not isinstance(inner, ssl.SSLCertVerificationError):
+    while inner and not isinstance(inner, ssl.SSLError):
         inner = inner.__cause__ or inner.__context__
-    if inner:
+    if isinstance(inner, ssl.SSLCertVerificationError):
         return ConfigError(f"TLS verification failed for {url}: {inner}; check `cacert` or MMAPD_CACERT")
+    if inner and isinstance(cause, httpx.ConnectError) and _NOT_TLS.search(str(inner)):
+        plain = url.replace("https:", "http:", 1)
+        return ConfigError(f"the TLS handshake with {url} failed: {inner}; for a node without TLS, use {plain}")
     if isinstance(cause, httpx.LocalProtocolError):
         return Error(f"invalid request: {cause}")
     error = Unavailable(f"{url}: {str(cause) or type(cause).__name__}")

@@ -39,6 +39,7 @@ class Client(Keys):
     A watch leaves a node that is silent for `idle_timeout`, which must exceed the server's `watch.progress`.
     Requests queue for `max_connections`; watches, leases and waits for locks use further connections.
     `token` may be a function, which is called before each attempt. It takes precedence over `token_file`.
+    An endpoint HOST:PORT means https with `tls`, or with a token unless the host is loopback.
     """
 
     def __init__(
@@ -53,7 +54,7 @@ class Client(Keys):
         idle_timeout: float = 30,
         max_connections: int = 32,
     ) -> None:
-        urls = node_urls(endpoints, "https" if tls else "http")
+        urls = node_urls(endpoints, has_tls=bool(tls), has_token=bool(token or token_file))
         transport = Transport(
             urls,
             token or (token_from(token_file) if token_file else ""),
