@@ -12,37 +12,48 @@ URL = "http://127.0.0.1:1"
 
 
 def stderr_of(home: Path, variables: dict[str, str], arguments: str = "") -> list[str]:
-    (home / "mmapd").mkdir()
+    """Connects twice, and returns the warnings or the error."""
+    (home / "mmapd").mkdir(exist_ok=True)
     (home / "mmapd/contexts.json").write_text(json.dumps({"current": "a", "contexts": {"a": {"endpoints": [URL]}}}))
     env = {name: value for name, value in os.environ.items() if not name.upper().startswith("MMAP")}
     env |= {"XDG_CONFIG_HOME": str(home), **variables}
     program = f"import mmapd\nfor _ in range(2): mmapd.connect({arguments}).close()"
     command = [sys.executable, "-Werror", "-c", program]
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (0, ""), done.stderr
+    assert not done.stdout and "secret" not in done.stderr
+    if done.returncode:
+        return [done.stderr.splitlines()[-1].removeprefix("mmapd._errors.")]
     return done.stderr.splitlines()
 
 
-def test_each_ignored_variable_gets_one_warning_without_its_value(tmp_path: Path) -> None:
-    wrong = dict.fromkeys(["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"], "MMAPD_ENDPOINTS")
-    wrong |= dict.fromkeys(["mmapd_context", "MMAPCTL_CONTEXT"], "MMAPD_CONTEXT")
+@pytest.mark.parametrize(
+    ("name", "intended"),
+    [
+        *((name, "MMAPD_ENDPOINTS") for name in ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"]),
+        *((name, "MMAPD_CONTEXT") for name in ["MMAPD_CONTEX", "MMAPCTL_CONTEXT"]),
+    ],
+)
+def test_a_misspelt_selector_fails(tmp_path: Path, name: str, intended: str) -> None:
+    error = f"ConfigError: {name} does not select the cluster; set {intended}, or unset {name}"
+    assert stderr_of(tmp_path, {name: "secret", "MMAPD_ENDPOINTS": ""}) == [error]
+    assert stderr_of(tmp_path, {name: "secret", "XDG_CONFIG_HOME": str(tmp_path / "no-contexts")}) == [error]
+
+
+def test_unrelated_and_empty_variables_are_harmless(tmp_path: Path) -> None:
     others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MMAPD_PEERS", "MY_MMAPD_URL"]
-    variables = dict.fromkeys([*wrong, *others], "secret") | {"MMAPD_HOST": "", "MMAPD_ENDPOINTS": ""}
-    expected = [f"{name} is ignored; set {right} to select the cluster" for name, right in wrong.items()]
-    assert sorted(stderr_of(tmp_path, variables)) == sorted(expected)
+    assert not stderr_of(tmp_path, dict.fromkeys(others, "secret") | {"MMAPD_HOST": ""})
 
 
 @pytest.mark.parametrize(
     ("variables", "arguments"),
     [({}, repr(URL)), ({}, "context='a'"), ({"MMAPD_ENDPOINTS": URL}, ""), ({"MMAPD_CONTEXT": "a"}, "")],
 )
-def test_a_selected_cluster_causes_no_warning(tmp_path: Path, variables: dict[str, str], arguments: str) -> None:
+def test_a_selected_cluster_is_used(tmp_path: Path, variables: dict[str, str], arguments: str) -> None:
     assert not stderr_of(tmp_path, {"MMAPD_URL": URL, **variables}, arguments)
 
 
-def test_near_misses_get_a_warning_unless_the_variable_is_set(tmp_path: Path) -> None:
+def test_misspelt_credentials_get_a_warning_unless_the_variable_is_set(tmp_path: Path) -> None:
     names = [
-        "MMAPD_CONTEX",
         "MMPAD_KEY",
         "MMAPD_CA_CERT",
         "MMAPD_TOKEN_FILES",
@@ -51,4 +62,4 @@ def test_near_misses_get_a_warning_unless_the_variable_is_set(tmp_path: Path) ->
         "MMAPD_PORT",
     ]
     advised = [line.split()[4] for line in stderr_of(tmp_path, dict.fromkeys(names, "secret"))]
-    assert advised == ["MMAPD_CONTEXT", "MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]
+    assert advised == ["MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]

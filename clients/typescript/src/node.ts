@@ -14,7 +14,7 @@ import { nodeUrls } from "./protocol.js";
 import { Session } from "./session.js";
 import { TokenCommand } from "./token-command.js";
 import { Transport } from "./transport.js";
-import { mayRead, warnOfIgnoredVariables } from "./variables.js";
+import { checkVariables, mayRead } from "./variables.js";
 
 export * from "./index.js";
 
@@ -41,7 +41,7 @@ export function connect(target: Target = {}): Client {
   const context = options.context || env.MMAPD_CONTEXT;
   const cacert = options.cacert || env.MMAPD_CACERT;
   const log = new Log(options.logger);
-  warnOfIgnoredVariables(log, Boolean(given.length || context));
+  checkVariables(log, Boolean(nodeUrls(given).length || context));
   let token = options.token || (options.tokenFile ? undefined : env.MMAPD_TOKEN);
   const tokenPath = options.tokenFile || env.MMAPD_TOKEN_FILE;
   const tokenFile = !token && tokenPath ? tokenFromFile(tokenPath, log) : undefined;

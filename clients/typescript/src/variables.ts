@@ -1,5 +1,6 @@
-// Warns about environment variables that look like ours, but are not read. mmapctl has the same rules.
+// Finds environment variables that look like ours, but are not read. mmapctl has the same rules.
 
+import { ConfigError } from "./errors.js";
 import type { Log } from "./log.js";
 
 const SELECTORS = ["MMAPD_ENDPOINTS", "MMAPD_CONTEXT"];
@@ -15,16 +16,21 @@ export function mayRead(variable?: string): boolean {
   return !permission || (permission.state === "granted" && !permission.partial);
 }
 
-/** Omits the values, which may contain a password. */
-export function warnOfIgnoredVariables(log: Log, hasCluster: boolean): void {
+/**
+ * Throws if the saved context or the default endpoint would be used in place of a misspelt variable, and warns of a
+ * misspelt credential. Messages omit the values, which may contain a password.
+ */
+export function checkVariables(log: Log, hasCluster: boolean): void {
   if (!mayRead()) return;
   for (const [name, value] of Object.entries(process.env)) {
     const intended = intendedBy(name);
-    if (!value || !intended || intended === name || warned.has(name)) continue;
-    const selects = SELECTORS.includes(intended);
-    if (selects ? hasCluster : intended in process.env) continue;
-    warned.add(name);
-    log.warn(`${name} is ignored; set ${intended} ${selects ? "to select the cluster" : "instead"}`);
+    if (!value || !intended || intended === name) continue;
+    if (SELECTORS.includes(intended)) {
+      if (!hasCluster) throw new ConfigError(`${name} does not select the cluster; set ${intended}, or unset ${name}`);
+    } else if (!(intended in process.env || warned.has(name))) {
+      warned.add(name);
+      log.warn(`${name} is ignored; set ${intended} instead`);
+    }
   }
 }
 

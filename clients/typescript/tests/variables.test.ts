@@ -13,26 +13,38 @@ mkdirSync(`${home}/mmapd`);
 const saved = { a: { endpoints: [url] } };
 writeFileSync(`${home}/mmapd/contexts.json`, JSON.stringify({ current: "a", contexts: saved }));
 
+/** Connects twice, and returns the warnings or the error. */
 function stderrOf(variables: Record<string, string>, options = {}, setup = ""): string[] {
   const connect = `require("mmapd").connect(${JSON.stringify(options)}).close();`;
+  const program = `${setup} try { ${connect} ${connect} } catch (error) { console.error(String(error)) }`;
   const env = { XDG_CONFIG_HOME: home, ...variables };
-  const done = spawnSync(process.execPath, ["-e", setup + connect + connect], { env, encoding: "utf8" });
+  const done = spawnSync(process.execPath, ["-e", program], { env, encoding: "utf8" });
   assert.deepEqual([done.status, done.stdout], [0, ""], done.stderr);
+  assert.doesNotMatch(done.stderr, /secret/);
   return done.stderr.split("\n").filter(Boolean);
 }
 
-test("each ignored variable gets one warning, without its value", () => {
-  const endpoints = ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"];
-  const contexts = ["mmapd_context", "MMAPCTL_CONTEXT"];
-  const others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MY_MMAPD_URL"];
-  const variables = Object.fromEntries([...endpoints, ...contexts, ...others].map((name) => [name, "secret"]));
-  assert.deepEqual(stderrOf({ ...variables, MMAPD_HOST: "", MMAPD_ENDPOINTS: "" }), [
-    ...endpoints.map((name) => `mmapd: ${name} is ignored; set MMAPD_ENDPOINTS to select the cluster`),
-    ...contexts.map((name) => `mmapd: ${name} is ignored; set MMAPD_CONTEXT to select the cluster`),
-  ]);
+test("a misspelt selector fails", () => {
+  const misspelt = {
+    MMAPD_ENDPOINTS: ["MMAPD_ENDPOINT", "mmapd_endpoints", "MMAPCTL_URL", "MMAPD_CLUSTER"],
+    MMAPD_CONTEXT: ["MMAPD_CONTEX", "MMAPCTL_CONTEXT"],
+  };
+  for (const [intended, names] of Object.entries(misspelt)) {
+    for (const name of names) {
+      const error = `ConfigError: ${name} does not select the cluster; set ${intended}, or unset ${name}`;
+      assert.deepEqual(stderrOf({ [name]: "secret", MMAPD_ENDPOINTS: "" }), [error]);
+      assert.deepEqual(stderrOf({ [name]: "secret", XDG_CONFIG_HOME: `${home}/no-contexts` }), [error]);
+    }
+  }
 });
 
-test("a selected cluster causes no warning", () => {
+test("unrelated and empty variables are harmless", () => {
+  const others = ["MMAPD_SERVICE_HOST", "MMAPD_PORT_3001_TCP_ADDR", "MMAPD_CLUSTER__NAME", "MY_MMAPD_URL"];
+  const variables = Object.fromEntries(others.map((name) => [name, "secret"]));
+  assert.deepEqual(stderrOf({ ...variables, MMAPD_HOST: "" }), []);
+});
+
+test("a selected cluster is used", () => {
   assert.deepEqual(stderrOf({ MMAPD_URL: url }, { endpoints: [url] }), []);
   assert.deepEqual(stderrOf({ MMAPD_URL: url }, { context: "a" }), []);
   assert.deepEqual(stderrOf({ MMAPD_URL: url, MMAPD_ENDPOINTS: url }), []);
@@ -44,8 +56,8 @@ test("Deno needs no permission to list the variables", () => {
   assert.deepEqual(stderrOf({ MMAPD_URL: url }, {}, setup), []);
 });
 
-test("near misses get a warning, unless the variable is set", () => {
-  const names = "MMAPD_CONTEX MMPAD_KEY MMAPD_CA_CERT MMAPD_TOKEN_FILES MMAPD_TOKEN2 MMAPD_TOKEN MMAPD_PORT".split(" ");
+test("misspelt credentials get a warning, unless the variable is set", () => {
+  const names = "MMPAD_KEY MMAPD_CA_CERT MMAPD_TOKEN_FILES MMAPD_TOKEN2 MMAPD_TOKEN MMAPD_PORT".split(" ");
   const advised = stderrOf(Object.fromEntries(names.map((name) => [name, "secret"]))).map((line) => line.split(" ")[5]);
-  assert.deepEqual(advised, ["MMAPD_CONTEXT", "MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]);
+  assert.deepEqual(advised, ["MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]);
 });

@@ -15,7 +15,7 @@ import httpx
 from ._credentials import File, Reloaded, Token, tls_from
 from ._errors import ConfigError
 from ._token_command import TokenCommand
-from ._variables import warn_of_ignored_variables
+from ._variables import check_variables
 
 
 def node_urls(
@@ -91,7 +91,7 @@ def resolve(
     if endpoints is None:
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
     context = context or os.environ.get("MMAPD_CONTEXT")
-    warn_of_ignored_variables(has_cluster=bool(endpoints or context))
+    check_variables(has_cluster=bool(node_urls(endpoints) or context))
     if not token and not token_file:
         token = os.environ.get("MMAPD_TOKEN")
         token_file = os.environ.get("MMAPD_TOKEN_FILE")

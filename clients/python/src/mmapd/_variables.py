@@ -1,9 +1,9 @@
-"""Warns about environment variables that look like ours, but are not read. mmapctl has the same rules."""
+"""Finds environment variables that look like ours, but are not read. mmapctl has the same rules."""
 
 import os
 import re
 
-from ._errors import log
+from ._errors import ConfigError, log
 
 _SELECTORS = ("MMAPD_ENDPOINTS", "MMAPD_CONTEXT")
 _CREDENTIALS = ("MMAPD_TOKEN", "MMAPD_TOKEN_FILE", "MMAPD_TOKEN_COMMAND", "MMAPD_CACERT", "MMAPD_CERT", "MMAPD_KEY")
@@ -12,18 +12,23 @@ _ADDRESS = re.compile(r"MMAPD_(UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?
 _warned: dict[str, object] = {}
 
 
-def warn_of_ignored_variables(*, has_cluster: bool) -> None:
-    """Logs, because `warnings.warn` would raise under `-W error`. A value may contain a password."""
+def check_variables(*, has_cluster: bool) -> None:
+    """Raises if the saved context or the default endpoint would be used in place of a misspelt variable.
+
+    A misspelt credential is logged, because `warnings.warn` would raise under `-W error`.
+    Messages omit the values, which may contain a password.
+    """
     call = object()
     for name, value in os.environ.copy().items():
         intended = _intended(name)
         if not value or not intended or intended == name:
             continue
-        selects = intended in _SELECTORS
-        is_given = has_cluster if selects else intended in os.environ
+        if intended in _SELECTORS:
+            if not has_cluster:
+                raise ConfigError(f"{name} does not select the cluster; set {intended}, or unset {name}")
         # Atomic without a lock, which a fork could leave held.
-        if not is_given and _warned.setdefault(name, call) is call:
-            log.warning("%s is ignored; set %s %s", name, intended, "to select the cluster" if selects else "instead")
+        elif intended not in os.environ and _warned.setdefault(name, call) is call:
+            log.warning("%s is ignored; set %s instead", name, intended)
 
 
 def _intended(name: str) -> str | None:
