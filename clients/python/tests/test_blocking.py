@@ -156,6 +156,18 @@ def test_plausible_slips_do_no_harm(db: mmapd.Client) -> None:
             db.txn([compare], [Op.delete("a")])
 
 
+def test_update_rejects_a_missing_result(db: mmapd.Client) -> None:
+    def withdraw(balance: int | None) -> int | None:
+        return balance - 10 if balance and balance >= 10 else None
+
+    revision = db.put("balance", 5)
+    for key in ("balance", "missing"):
+        with pytest.raises(TypeError, match="return the new value"):
+            db.update(key, withdraw)
+    assert db.list().revision == revision
+    assert db.update("balance", lambda balance: balance - 5) == 0
+
+
 def test_iterating_a_cache_sees_one_revision(db: mmapd.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def change(*steps: Op) -> None:
         revision = db.txn(then=steps).revision

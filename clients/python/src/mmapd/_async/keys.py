@@ -7,7 +7,7 @@ from typing import Any, Literal, TypeVar
 from .. import _schema
 from .._clock import end_of, now
 from .._clusters import OTHER_CLUSTER
-from .._errors import BoundFailed, Error, LockLost, NotFound, PreconditionFailed, log
+from .._errors import BoundFailed, Error, LockLost, NotFound, PreconditionFailed
 from .._protocol import Request, backoff, flag, key_range, named
 from .._txn import Compare, Op, Transaction, TxnResult
 from .._values import (
@@ -150,13 +150,16 @@ class Keys:
         """Replaces a JSON value with `change(value)` by compare-and-swap, and returns the new value.
 
         `change` gets None for a missing key, and runs again after each conflict. The key keeps its TTL or lease.
+        If `change` returns None, this raises TypeError and writes nothing.
         After an error with `may_have_applied`, another call may apply the change a second time.
         """
         end = end_of(timeout)
         last_start = now() + self._transport.deadline if timeout is None else end
         for conflicts in itertools.count():
             entry, origin = await self._get(named("GET", "keys", self._scope.full(key)), end)
-            value = _changed(entry, change)
+            value = change(entry.json() if entry else None)
+            if value is None:
+                raise TypeError("the function of `update` returned None; return the new value, or use `put` for null")
             unchanged = Compare.revision(key, "==", entry.revision if entry else 0)
             put = Op.put(key, to_json(value), content_type=JSON, keep_lifetime=entry is not None)
             try:
@@ -354,14 +357,3 @@ class Keys:
         self._scope.check_open()
         request.end = end
         return await self._transport.send(request)
-
-
-def _changed(entry: Entry | None, change: Callable[[Any], T]) -> T:
-    argument = entry.json() if entry else None
-    value = change(argument)
-    if value is None and entry and isinstance(argument, dict | list):
-        # Not `!=`, for which True equals 1.
-        if repr(argument) != repr(entry.json()):
-            raise TypeError("the function of `update` changed its argument and returned None; return the new value")
-        log.warning("the function of `update` returned None, so %r is replaced with null", entry.key)
-    return value
