@@ -116,8 +116,9 @@ export class Cache extends Resource implements Iterable<[string, Entry]> {
 
   /** Waits until the cache has a revision, such as that of a write to its prefix. */
   async waitFor(revision: number, options: RequestOptions = {}): Promise<void> {
+    this.session.check("waitFor", "read", options, "timeout");
     if (this.#hasReached(revision)) return;
-    const { signal, until } = this.session.call("waitFor", options);
+    const { signal, until } = this.session.call("waitFor", "read", options);
     const scope = new Scope(signal, this.life.signal);
     if (until !== undefined) scope.expireIn(Math.max(until - now(), 0));
     let check = () => {};

@@ -4,8 +4,7 @@ import type { ConfigDocument } from "./document.js";
 import { Keys } from "./keys.js";
 import { Lease, type LeaseOptions, type LossOptions } from "./leases.js";
 import { acquire, type Lock, type LockOptions } from "./locks.js";
-import { optionMistakes } from "./log.js";
-import { type CallOptions, CLIENT_OPTIONS, type ClientOptions } from "./options.js";
+import { type CallOptions, type ClientOptions, checkedClientOptions } from "./options.js";
 import { Registration } from "./registration.js";
 import { Session } from "./session.js";
 import { Transport } from "./transport.js";
@@ -21,9 +20,7 @@ export class Client extends Keys implements AsyncDisposable {
   /** @internal */
   constructor(session: Session);
   constructor(source: ClientOptions | Session) {
-    super(source instanceof Session ? source : new Session(new Transport(source)));
-    if (source !== this.session)
-      this.session.transport.log.mistakes(...optionMistakes("Client", source, CLIENT_OPTIONS));
+    super(source instanceof Session ? source : new Session(new Transport(checkedClientOptions(source))));
   }
 
   /**
@@ -36,21 +33,21 @@ export class Client extends Keys implements AsyncDisposable {
 
   /** Watches a prefix. `signal` also ends the iteration. */
   async watch(prefix: Key = "", options: WatchOptions = {}): Promise<Watch> {
-    this.session.check("watch", options, "after previous");
+    this.session.check("watch", "read", options, "after previous");
     const { after, previous, signal } = options;
     return new Watch(this.session, { kind: "prefix", key: prefix, previous }, after).open(signal);
   }
 
   /** Like `watch`, for a single key. */
   async watchKey(key: Key, options: WatchOptions = {}): Promise<Watch> {
-    this.session.check("watchKey", options, "after previous");
+    this.session.check("watchKey", "read", options, "after previous");
     const { after, previous, signal } = options;
     return new Watch(this.session, { kind: "key", key, previous }, after).open(signal);
   }
 
   /** Reads a prefix into memory, and follows its changes in the background. */
   async cache(prefix: Key, options: CacheOptions = {}): Promise<Cache> {
-    this.session.check("cache", options, "onChange staleStart fallback");
+    this.session.check("cache", "read", options, "onChange staleStart fallback");
     return new Cache(this.session, prefix, options).open(options.signal);
   }
 
@@ -60,13 +57,13 @@ export class Client extends Keys implements AsyncDisposable {
    */
   async config<T = ConfigDocument>(prefix: Key, options: ConfigOptions<T> = {}): Promise<Config<T>> {
     const config = new Config(this.session, prefix, options);
-    this.session.check("config", options, "schema fallback allowEmpty onChange onError");
+    this.session.check("config", "read", options, "schema fallback allowEmpty onChange onError");
     return config.open(options.signal);
   }
 
   /** Creates a lease, and renews it in the background. Attach keys with `put(key, value, { lease: lease.id })`. */
   async lease(options: LeaseOptions & LossOptions<Lease> = {}): Promise<Lease> {
-    this.session.check("lease", options, "ttl onLost");
+    this.session.check("lease", "write", options, "ttl onLost");
     const { log } = this.session.transport;
     const lease = await new Lease(this.session, options.ttl).open(options.signal);
     lease.onLoss = (reason) => {
@@ -78,13 +75,13 @@ export class Client extends Keys implements AsyncDisposable {
 
   /** Keeps a key in the cluster until the registration is closed, or until `ttl` after this process dies. */
   async register(key: Key, value: Value, options: LeaseOptions = {}): Promise<Registration> {
-    this.session.check("register", options, "ttl");
+    this.session.check("register", "write", options, "ttl");
     return new Registration(this.session, key, value, options.ttl).open(options.signal);
   }
 
   /** Acquires a lock, and renews it in the background. Locks are fair and not reentrant. */
   async lock(name: Key, options: LockOptions = {}): Promise<Lock> {
-    this.session.check("lock", options, LOCK_OPTIONS);
+    this.session.check("lock", "write", options, LOCK_OPTIONS);
     return acquire(this.session, name, options);
   }
 
@@ -103,13 +100,13 @@ export class Client extends Keys implements AsyncDisposable {
   /** Waits to become the leader, who holds the lock `name` and keeps `value` in the key `name`. */
   async elect(name: Key, value: Value, options: LockOptions = {}): Promise<Lock> {
     if (value === undefined) throw new TypeError("a candidate needs a value");
-    this.session.check("elect", options, LOCK_OPTIONS);
+    this.session.check("elect", "write", options, LOCK_OPTIONS);
     return acquire(this.session, name, options, value);
   }
 
   /** Follows the leader of an election. `signal` also ends the iteration. */
   async observe(name: Key, options: CallOptions = {}): Promise<Observer> {
-    this.session.check("observe", options);
+    this.session.check("observe", "read", options);
     return new Observer(this.session, name).open(options.signal);
   }
 

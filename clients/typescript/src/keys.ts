@@ -27,7 +27,10 @@ export interface WriteOptions extends RequestOptions {
 }
 
 export interface ConditionalOptions extends WriteOptions {
-  /** Fails with `PreconditionFailedError` unless this is the key's revision. 0 means that the key must not exist. */
+  /**
+   * Fails with `PreconditionFailedError` unless this is the key's revision. 0 means that the key must not exist.
+   * An explicit `undefined` throws `TypeError`.
+   */
   ifRevision?: number;
 }
 
@@ -57,45 +60,45 @@ export class Keys {
 
   /** Reads a key. Returns undefined if it does not exist. */
   async get(key: Key, options: ReadOptions = {}): Promise<Entry | undefined> {
-    return (await this.#read(key, options, this.session.call("get", options, READ_OPTIONS))).entry;
+    return (await this.#read(key, options, this.session.call("get", "read", options, READ_OPTIONS))).entry;
   }
 
   /** Writes a key, and returns the new revision. */
   async put(key: Key, value: Value, options: ValueOptions & ConditionalOptions = {}): Promise<number> {
-    const call = this.session.call("put", options, PUT_OPTIONS);
+    const call = this.session.call("put", "write", options, PUT_OPTIONS);
     const request = putRequest(this.session.prefix.full(key), value, options);
     return (await this.write<Schema["Written"]>(request, options, call)).body.revision;
   }
 
   /** Like `put`, but returns the previous entry. */
   async swap(key: Key, value: Value, options: ValueOptions & ConditionalOptions = {}): Promise<Entry | undefined> {
-    const call = this.session.call("swap", options, PUT_OPTIONS);
+    const call = this.session.call("swap", "write", options, PUT_OPTIONS);
     return this.#replace(key, putRequest(this.session.prefix.full(key), value, options), options, call);
   }
 
   /** Deletes a key, and returns whether it existed. */
   async delete(key: Key, options: ConditionalOptions = {}): Promise<boolean> {
-    const call = this.session.call("delete", options, DELETE_OPTIONS);
+    const call = this.session.call("delete", "write", options, DELETE_OPTIONS);
     const request = named("DELETE", "keys", this.session.prefix.full(key));
     return (await this.write<Schema["Deleted"]>(request, options, call)).body.deleted > 0;
   }
 
   /** Like `delete`, but returns the previous entry. */
   async pop(key: Key, options: ConditionalOptions = {}): Promise<Entry | undefined> {
-    const call = this.session.call("pop", options, DELETE_OPTIONS);
+    const call = this.session.call("pop", "write", options, DELETE_OPTIONS);
     return this.#replace(key, named("DELETE", "keys", this.session.prefix.full(key)), options, call);
   }
 
   /** Atomically deletes all keys with a prefix, which must not be empty. Returns their number. */
   async deletePrefix(prefix: Key, options: WriteOptions = {}): Promise<number> {
-    const call = this.session.call("deletePrefix", options, "idempotencyKey");
+    const call = this.session.call("deletePrefix", "write", options, "idempotencyKey");
     const request = { method: "DELETE", path: "/v1/keys", query: { prefix: this.session.prefix.forDeletion(prefix) } };
     return (await this.write<Schema["Deleted"]>(request, options, call)).body.deleted;
   }
 
   /** Atomically adds `by` to a 64-bit counter, and returns the sum. A missing key counts as 0. */
   async increment(key: Key, by = 1, options: IncrementOptions & WriteOptions = {}): Promise<Count> {
-    const call = this.session.call("increment", options, `${INCREMENT_OPTIONS} idempotencyKey`);
+    const call = this.session.call("increment", "write", options, `${INCREMENT_OPTIONS} idempotencyKey`);
     const body = toJson(incrementBody(by, options));
     const request = { ...named("POST", "increment", this.session.prefix.full(key)), body };
     return countOf((await this.write<Schema["Incremented"]>(request, options, call)).body);
@@ -112,7 +115,7 @@ export class Keys {
     change: (value: T | undefined) => T | Promise<T>,
     options: RequestOptions = {},
   ): Promise<T> {
-    const call = this.session.call("update", options);
+    const call = this.session.call("update", "write", options);
     const { deadline, log } = this.session.transport;
     const warn = () => log.mistakes("update stores a number beyond 2^53, where arithmetic rounds; use a bigint");
     let end = call.until;
@@ -139,13 +142,15 @@ export class Keys {
 
   /** Atomically runs the steps of `run` if all comparisons of `when` hold, and those of `otherwise` if not. */
   async txn(txn: Txn, options: WriteOptions = {}): Promise<TxnResult> {
-    const call = this.session.call("txn", options, "idempotencyKey");
+    const call = this.session.call("txn", "write", options, "idempotencyKey");
     const { clusters, log } = this.session.transport;
     const { when = [], run = [], otherwise = [], ...rest } = txn;
     // Ignoring a misnamed condition would make the writes unconditional.
     const [unknown] = Object.keys(rest);
     if (unknown) throw new TypeError(`a transaction has \`when\`, \`run\` and \`otherwise\`, but no \`${unknown}\``);
-    log.mistakes(...mistakesOf(txn));
+    if ("when" in txn && txn.when === undefined)
+      throw new TypeError("`when` is undefined, so the transaction would be unconditional; pass [] or omit it");
+    log.mistakes(...mistakesOf(when));
     const leases = [...run, ...otherwise].map((step) => "put" in step && step.put.lease);
     const lease = leases.find((id) => typeof id === "number");
     const hasOrigin = lease || when.some((it) => it?.mod_revision || it?.create_revision || it?.lease);
@@ -156,19 +161,20 @@ export class Keys {
 
   /** Iterates over a prefix in byte order and at one revision, with one page in memory. `timeout` limits each page. */
   async *scan(prefix: Key = "", options: ScanOptions = {}): AsyncGenerator<Entry, void> {
-    const call = () => this.session.call("scan", options, SCAN_OPTIONS);
+    const call = () => this.session.call("scan", "read", options, SCAN_OPTIONS);
     const all = pages(this.session, prefix, options, (request) => this.session.transport.send(request, call()));
     for await (const page of all) yield* page.entries;
   }
 
   /** Reads the keys with a prefix, in byte order and at one revision. */
   async list(prefix: Key = "", options: ScanOptions = {}): Promise<Listing> {
-    return (await list(this.session, prefix, options, this.session.call("list", options, SCAN_OPTIONS))).listing;
+    return (await list(this.session, prefix, options, this.session.call("list", "read", options, SCAN_OPTIONS)))
+      .listing;
   }
 
   /** Counts the keys with a prefix, without reading them. */
   async count(prefix: Key = "", options: RangeOptions = {}): Promise<number> {
-    const call = this.session.call("count", options, RANGE_OPTIONS);
+    const call = this.session.call("count", "read", options, RANGE_OPTIONS);
     const { revision, consistency, start, end } = options;
     const range = this.session.prefix.range(prefix, start, end);
     if (!range) return 0;
@@ -183,7 +189,7 @@ export class Keys {
     let { before } = options;
     let origin = this.#originOf(before);
     do {
-      const call = this.session.call("history", options, "limit before");
+      const call = this.session.call("history", "read", options, "limit before");
       const query = { before, limit: Math.min(left, HISTORY_PAGE) };
       const request = { ...named("GET", "history", this.session.prefix.full(key), query), origin };
       const { body, cluster }: Reply<Schema["Past"]> = await this.session.transport.send(request, call);

@@ -10,17 +10,6 @@ export interface Logger {
 /** Quotes a user's text, so that it cannot forge a log line. */
 export const quote = (text: string) => JSON.stringify(text);
 
-/** Describes the options that a call ignores. `known` has the call's option names, separated by spaces. */
-export function optionMistakes(call: string, options: object, known: string): string[] {
-  if (typeof options !== "object") return [`${call} ignores a ${typeof options} in place of its options`];
-  const names = known.split(" ");
-  return Object.entries(options).flatMap(([name, value]) => {
-    if (!names.includes(name)) return `${call} has no option ${quote(name)}; its options are ${names.join(", ")}`;
-    if (name !== "ifRevision" || value !== undefined) return [];
-    return `${call} is unconditional, because ifRevision is undefined; pass 0 for a key that must not exist`;
-  });
-}
-
 /** Limits the memory for mistakes, whose messages may contain an application's data. */
 const MAX_MISTAKES = 100;
 

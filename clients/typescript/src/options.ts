@@ -1,6 +1,6 @@
 // The options of a client, and those that all calls share.
 
-import type { Logger } from "./log.js";
+import { type Logger, quote } from "./log.js";
 
 /** All times are in milliseconds. */
 export interface ClientOptions {
@@ -47,7 +47,7 @@ export interface ConnectOptions extends Partial<ClientOptions> {
 /** Options, or only the endpoints. */
 export type Target = ConnectOptions | ClientOptions["endpoints"];
 
-export const CLIENT_OPTIONS = "endpoints token timeout deadline idleTimeout maxConnections logger fetch";
+const CLIENT_OPTIONS = "endpoints token timeout deadline idleTimeout maxConnections logger fetch";
 const NAMES = `${CLIENT_OPTIONS} context tokenFile cacert cert key`.split(" ");
 
 export function optionsOf(target: Target): ConnectOptions {
@@ -56,4 +56,37 @@ export function optionsOf(target: Target): ConnectOptions {
   const unknown = Object.keys(target).find((name) => !NAMES.includes(name));
   if (unknown) throw new TypeError(`there is no option \`${unknown}\`; the options are ${NAMES.join(", ")}`);
   return target as ConnectOptions;
+}
+
+/** Reads ignore these, so that a caller can spread one object into reads and writes. */
+const OF_WRITES = "ifRevision idempotencyKey ttl lease contentType min max timeout".split(" ");
+/** Any call accepts these while they are undefined. */
+const OPTIONAL = [
+  ...NAMES,
+  ...OF_WRITES.filter((name) => name !== "ifRevision"),
+  ..."signal revision consistency start end limit reverse keysOnly before after previous keepLifetime".split(" "),
+  ..."onChange onError staleStart fallback schema allowEmpty owner strict onLost etcd".split(" "),
+];
+
+export type Access = "read" | "write";
+
+/** Throws if a call would ignore an option. `known` has the call's option names, separated by spaces. */
+export function checkOptions(call: string, access: Access, options: object, known: string): void {
+  if (typeof options !== "object")
+    throw new TypeError(`${call} takes its options as an object, not a ${typeof options}`);
+  const names = known.split(" ").filter(Boolean);
+  for (const [name, value] of Object.entries(options)) {
+    if (access === "read" && OF_WRITES.includes(name)) continue;
+    if (!names.includes(name) && !(value === undefined && OPTIONAL.includes(name)))
+      throw new TypeError(`${call} has no option ${quote(name)}; its options are ${names.join(", ")}`);
+    if (name === "ifRevision" && value === undefined) {
+      const remedy = "pass 0 for a key that must not exist, or omit the option";
+      throw new TypeError(`\`ifRevision\` is undefined, so ${call} would be unconditional; ${remedy}`);
+    }
+  }
+}
+
+export function checkedClientOptions(options: ClientOptions): ClientOptions {
+  checkOptions("Client", "write", options, CLIENT_OPTIONS);
+  return options;
 }

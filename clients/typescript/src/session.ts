@@ -3,8 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { ClosedError } from "./errors.js";
-import { optionMistakes } from "./log.js";
-import type { RequestOptions } from "./options.js";
+import { type Access, checkOptions, type RequestOptions } from "./options.js";
 import { Prefix } from "./prefix.js";
 import { now, Scope } from "./time.js";
 import type { Call, Transport } from "./transport.js";
@@ -31,15 +30,15 @@ export class Session {
     return new Session(this.transport, new Prefix(this.prefix.full(prefix)), this.#lineage);
   }
 
-  /** Warns of options other than `signal` and the `known` ones. */
-  check(name: string, options: object, known = ""): void {
-    this.transport.log.mistakes(...optionMistakes(name, options, `${known} signal`.trim()));
+  /** Rejects options other than `signal` and the `known` ones. */
+  check(name: string, access: Access, options: object, known = ""): void {
+    checkOptions(name, access, options, `${known} signal`);
   }
 
   /** Checks the options of a call, and starts its timeout. */
-  call(name: string, options: RequestOptions, known = ""): Call {
+  call(name: string, access: Access, options: RequestOptions, known = ""): Call {
     if (this.#lineage.some((session) => session.#isClosed)) throw new ClosedError("the client is closed");
-    this.check(name, options, `${known} timeout`);
+    this.check(name, access, options, `${known} timeout`);
     const { signal, timeout } = options;
     if (timeout === undefined) return { signal };
     if (typeof timeout !== "number" || !(timeout > 0)) throw new TypeError("`timeout` must be a positive number");

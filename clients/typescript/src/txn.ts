@@ -1,7 +1,7 @@
 // The parts of a transaction.
 
 import { type Count, countOf, INCREMENT_OPTIONS, type IncrementOptions, incrementBody } from "./counters.js";
-import { optionMistakes } from "./log.js";
+import { checkOptions } from "./options.js";
 import type { Prefix } from "./prefix.js";
 import type { Schema } from "./schema.js";
 import { duration, type Entry, encode, type Key, keyBytes, toBase64, type Value } from "./values.js";
@@ -11,20 +11,12 @@ export type Operator = keyof typeof OPERATORS;
 
 const base64 = (key: Key) => toBase64(keyBytes(key));
 
-/** Comparisons and steps are built without a client, so `txn` logs their mistakes. */
-const mistakes = new WeakMap<object, string[]>();
-
-function checked(step: Op, name: string, options: object, known: string): Op {
-  mistakes.set(step, optionMistakes(name, options, known));
-  return step;
-}
+/** Comparisons are built without a client, so `txn` logs their mistakes. */
+const mistakes = new WeakMap<Compare, string>();
 
 /** @internal */
-export function mistakesOf(txn: Txn): string[] {
-  const { when = [], run = [], otherwise = [] } = txn;
-  const found = [...when, ...run, ...otherwise].flatMap((part) => mistakes.get(part) ?? []);
-  if ("when" in txn && txn.when === undefined) found.push("txn is unconditional, because when is undefined");
-  return found;
+export function mistakesOf(when: Compare[]): string[] {
+  return when.flatMap((compare) => mistakes.get(compare) ?? []);
 }
 
 /** A condition of a transaction. A missing key has revision and version 0, and fails every value comparison. */
@@ -33,7 +25,7 @@ export const Compare = {
   exists(key: Key, exists?: boolean): Compare {
     const compare = { key_b64: base64(key), exists: exists === undefined || exists };
     // biome-ignore lint/complexity/noArguments: a rest parameter would show in the public signature
-    if (arguments.length > 1 && exists === undefined) mistakes.set(compare, ["Compare.exists takes undefined as true"]);
+    if (arguments.length > 1 && exists === undefined) mistakes.set(compare, "Compare.exists takes undefined as true");
     return compare;
   },
   /** Compares bytewise, also for numbers. */
@@ -69,8 +61,9 @@ export type Op = Schema["TxnStep"];
 export const Op = {
   /** With `keepLifetime`, the key must exist, and keeps its TTL or lease. */
   put(key: Key, value: Value, options: ValueOptions & PreviousOptions & { keepLifetime?: boolean } = {}): Op {
+    checkOptions("Op.put", "write", options, "ttl lease contentType keepLifetime previous");
     const [bytes, type] = encode(value);
-    const step: Op = {
+    return {
       put: {
         key_b64: base64(key),
         value: toBase64(bytes),
@@ -82,16 +75,17 @@ export const Op = {
         prev: options.previous,
       },
     };
-    return checked(step, "Op.put", options, "ttl lease contentType keepLifetime previous");
   },
   /** Like the client's `increment`. If a bound fails, `txn` throws `BoundFailedError` and changes nothing. */
   increment(key: Key, by = 1, options: IncrementOptions = {}): Op {
-    const step = { increment: { key_b64: base64(key), ...incrementBody(by, options) } };
-    return checked(step, "Op.increment", options, INCREMENT_OPTIONS);
+    checkOptions("Op.increment", "write", options, INCREMENT_OPTIONS);
+    return { increment: { key_b64: base64(key), ...incrementBody(by, options) } };
   },
   get: (key: Key): Op => ({ get: { key_b64: base64(key) } }),
-  getPrefix: (prefix: Key, options: { limit?: number } = {}): Op =>
-    checked({ get: { prefix_b64: base64(prefix), limit: options.limit } }, "Op.getPrefix", options, "limit"),
+  getPrefix(prefix: Key, options: { limit?: number } = {}): Op {
+    checkOptions("Op.getPrefix", "read", options, "limit");
+    return { get: { prefix_b64: base64(prefix), limit: options.limit } };
+  },
   /** A number in place of the options is ignored, so that `keys.map(Op.delete)` works. */
   delete: (key: Key, options: PreviousOptions | number = {}): Op =>
     deletion("Op.delete", { key_b64: base64(key) }, options),
@@ -103,7 +97,8 @@ export const Op = {
 
 function deletion(name: string, keys: Schema["DeleteStep"], options: PreviousOptions | number): Op {
   if (typeof options === "number") return { delete: keys };
-  return checked({ delete: { ...keys, prev: options.previous } }, name, options, "previous");
+  checkOptions(name, "write", options, "previous");
+  return { delete: { ...keys, prev: options.previous } };
 }
 
 export interface Txn {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createRequire } from "node:module";
-import { ClosedError, Compare, ConflictError, Op, type ScanOptions } from "mmapd";
+import { Client, ClosedError, Compare, ConflictError, Op, type ScanOptions } from "mmapd";
 import { client, collect, withNode } from "./support.js";
 
 withNode("a scoped client uses relative names, and stays within its prefix", async (db) => {
@@ -133,15 +133,54 @@ withNode("update keeps large integers, and rejects a missing result", async (db)
   assert.equal(await db.update<bigint>("n", (n = 0n) => n + 2n), 2n ** 53n + 3n);
 });
 
+withNode("an undefined condition or an unknown option throws before anything is written", async (db, url) => {
+  const revision = await db.put("a", "first");
+  await using cache = await db.cache("");
+  const slips: [() => unknown, RegExp][] = [
+    [() => db.put("a", 1, { ifRevision: undefined }), /put would be unconditional; pass 0/],
+    [() => db.swap("a", 1, { ifRevision: undefined }), /swap would be unconditional/],
+    [() => db.delete("a", { ifRevision: undefined }), /delete would be unconditional/],
+    [() => db.pop("a", { ifRevision: undefined }), /pop would be unconditional/],
+    [() => db.txn({ when: undefined, run: [Op.delete("a")] }), /`when` is undefined/],
+    [() => db.put("a", 1, { if_revision: 1 } as never), /put has no option "if_revision"/],
+    [() => db.put("a", 1, { ifRevison: undefined } as never), /put has no option "ifRevison"/],
+    [() => db.put("a", 1, { revision } as never), /put has no option "revision"/],
+    [() => db.put("a", 1, 5000 as never), /not a number/],
+    [() => db.increment("n", 1, { ifRevision: undefined } as never), /increment has no option/],
+    [() => db.update("n", () => 1, { ttl: 1000 } as never), /update has no option/],
+    [() => Op.put("a", 1, { ifRevision: 1 } as never), /Op.put has no option/],
+    [() => Op.increment("n", 1, { maximum: 1 } as never), /Op.increment has no option/],
+    [() => Op.delete("a", { prev: true } as never), /Op.delete has no option/],
+    [() => db.withLock("a", () => {}, { tll: 1000 } as never), /lock has no option/],
+    [() => db.get("a", { revison: 1 } as never), /get has no option/],
+    [() => db.watch("a", { afer: 1 } as never), /watch has no option/],
+    [() => cache.waitFor(revision, { timout: 1 } as never), /waitFor has no option/],
+    [() => new Client({ endpoints: url, cacert: "ca.pem" } as never), /Client has no option/],
+  ];
+  for (const [call, message] of slips) await assert.rejects(async () => call(), { name: "TypeError", message });
+  assert.deepEqual([(await db.list()).revision, db.warnings], [revision, []]);
+});
+
+withNode("other options may be undefined, and reads ignore those of writes", async (db) => {
+  const unset = { ttl: undefined, lease: undefined, timeout: undefined, signal: undefined, consistency: undefined };
+  await db.put("a", 1, unset);
+  await db.delete("a", unset);
+  await db.txn({ run: [Op.put("a", 1, unset)], otherwise: undefined }, unset);
+  await db.txn({ when: [], run: ["a"].map(Op.delete) });
+  const shared = { ifRevision: 0, ttl: 600_000, idempotencyKey: "once", timeout: 60_000, signal: undefined };
+  await db.put("a", 2, shared);
+  for (const options of [shared, { ...shared, ifRevision: undefined }]) {
+    assert.equal((await db.get("a", options))?.json(), 2);
+    assert.deepEqual([(await db.list("", options)).size, await db.count("", options)], [1, 1]);
+    assert.ok((await collect(db.history("a", options))).length);
+    await db.watch("", options);
+  }
+  assert.deepEqual(db.warnings, []);
+});
+
 withNode("each likely mistake gets one warning", async (db) => {
   const mistakes: [() => Promise<unknown>, RegExp][] = [
-    [() => db.put("a", 1, { if_revision: 1 } as never), /put has no option "if_revision"/],
-    [() => db.put("a", 1, 5000 as never), /ignores a number/],
-    [() => db.delete("a", { ifRevision: undefined }), /delete is unconditional/],
-    [() => db.txn({ when: undefined, run: ["a"].map(Op.delete) }), /txn is unconditional/],
     [() => db.txn({ when: [Compare.exists("a", undefined)] }), /undefined as true/],
-    [() => db.txn({ run: [Op.put("a", 1, { ifRevision: 1 } as never)] }), /Op.put has no option/],
-    [() => db.withLock("a", () => {}, { strikt: true } as never), /lock has no option/],
     [() => db.update("a", () => 2 ** 53 + 1), /use a bigint/],
   ];
   for (const [call, warning] of mistakes) {
