@@ -7,7 +7,7 @@ import pytest
 from support import Proxy, evict, text
 
 import mmapd
-from mmapd import Op
+from mmapd import Compare, Op
 from mmapd.testing import Node
 
 
@@ -32,6 +32,16 @@ def test_a_failed_bound_aborts_the_transaction(db: mmapd.Client) -> None:
     assert db.count() == 0
     shop.increment("stock")
     assert [result.value for result in shop.txn(then=sale).results] == [None, 0]
+
+
+def test_values_are_not_ordered_by_a_number(db: mmapd.Client) -> None:
+    db.increment("n", 10)
+    for number in (9, 9.5):
+        for operator in ("<", ">"):
+            with pytest.raises(TypeError, match="increment's `min` or `max`"):
+                Compare.value("n", operator, number)
+    assert db.txn([Compare.value("n", "==", 10), Compare.value("n", "!=", 9), Compare.version("n", ">", 0)])
+    assert db.txn([Compare.value("n", "<", "9"), Compare.value("n", ">", b"1")])
 
 
 def test_a_retry_counts_once(proxy: Proxy) -> None:

@@ -28,11 +28,14 @@ export const Compare = {
     if (arguments.length > 1 && exists === undefined) mistakes.set(compare, "Compare.exists takes undefined as true");
     return compare;
   },
-  /** Compares bytewise, also for numbers. */
-  value: (key: Key, operator: Operator, value: Value): Compare => ({
-    key_b64: base64(key),
-    value: { [OPERATORS[operator]]: toBase64(encode(value)[0]), encoding: "base64" },
-  }),
+  /** Compares bytewise, so "<" and ">" reject a number. */
+  value(key: Key, operator: Operator, value: Value): Compare {
+    if ((operator === "<" || operator === ">") && (typeof value === "number" || typeof value === "bigint")) {
+      const remedy = "bound a counter with an increment's `min` or `max`, or pass a string or bytes to compare text";
+      throw new TypeError(`"${operator}" compares bytes, so 10 sorts before 9; ${remedy}`);
+    }
+    return { key_b64: base64(key), value: { [OPERATORS[operator]]: toBase64(encode(value)[0]), encoding: "base64" } };
+  },
   revision: (key: Key, operator: Operator, revision: number): Compare => ({
     key_b64: base64(key),
     mod_revision: { [OPERATORS[operator]]: revision },

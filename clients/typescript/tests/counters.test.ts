@@ -1,7 +1,7 @@
 // Increments, as calls and as steps of a transaction.
 
 import assert from "node:assert/strict";
-import { BoundFailedError, LockLostError, Op } from "mmapd";
+import { BoundFailedError, Compare, LockLostError, Op } from "mmapd";
 import { client, startProxy, withNode } from "./support.js";
 
 withNode("a failed bound names the counter within its scope", async (db) => {
@@ -67,4 +67,15 @@ withNode("only safe integers are arguments of an increment", async (db) => {
     assert.throws(() => Op.increment("n", 1, { max: bad }), /TypeError: `max`/);
   }
   assert.equal(await db.count(), 0);
+});
+
+withNode("values are not ordered by a number", async (db) => {
+  await db.increment("n", 10);
+  for (const number of [9, 9.5, 9n]) {
+    for (const operator of ["<", ">"] as const)
+      assert.throws(() => Compare.value("n", operator, number), { name: "TypeError", message: /`min` or `max`/ });
+  }
+  const when = [Compare.value("n", "==", 10), Compare.value("n", "!=", 9), Compare.version("n", ">", 0)];
+  when.push(Compare.value("n", "<", "9"), Compare.value("n", ">", new TextEncoder().encode("1")));
+  assert.ok((await db.txn({ when })).succeeded);
 });

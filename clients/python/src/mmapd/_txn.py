@@ -32,7 +32,12 @@ class Compare:
 
     @classmethod
     def value(cls, key: Key, operator: Operator, value: Value) -> Self:
-        """Compares bytewise, also for numbers."""
+        """Compares bytewise, so "<" and ">" reject a number."""
+        if operator in ("<", ">") and isinstance(value, int | float) and not isinstance(value, bool):
+            raise TypeError(
+                f'"{operator}" compares bytes, so 10 sorts before 9; '
+                "bound a counter with an increment's `min` or `max`, or pass str or bytes to compare text"
+            )
         test = {_OPERATORS[operator]: _base64(encode(value)[0]), "encoding": "base64"}
         return cls({"key_b64": _base64(key), "value": cast(_schema.BytesTest, test)})
 
