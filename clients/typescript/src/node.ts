@@ -3,6 +3,7 @@
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import { isAbsolute, join } from "node:path";
+import { capturingNode, countUncaptured } from "./capture.js";
 import { Connections } from "./connections.js";
 import { read, tlsFromFiles, tokenFromFile } from "./credentials.js";
 import { files } from "./fallback.js";
@@ -37,8 +38,12 @@ interface Context {
 export function connect(target: Target = {}): Client {
   const options = optionsOf(target);
   const { env } = process;
-  const given = options.endpoints ?? env.MMAPD_ENDPOINTS ?? "";
+  const testNode = capturingNode();
+  const isUncaptured = !(nodeUrls(options.endpoints ?? "").length || options.context || testNode);
   const context = options.context || env.MMAPD_CONTEXT;
+  const ambient = options.context && env.MMAPD_ENDPOINTS === testNode ? "" : env.MMAPD_ENDPOINTS;
+  let given = options.endpoints ?? ambient ?? "";
+  if (testNode && !context && !nodeUrls(given).length) given = testNode;
   const cacert = options.cacert || env.MMAPD_CACERT;
   const log = new Log(options.logger);
   checkVariables(log, Boolean(nodeUrls(given).length || context));
@@ -85,9 +90,12 @@ export function connect(target: Target = {}): Client {
     close() {
       tokenCommand?.close();
       connections.close();
+      if (isUncaptured) countUncaptured(transport.url(0), -1);
     },
   };
-  return new Client(new Session(new Transport({ ...options, endpoints, token }, platform)));
+  const transport = new Transport({ ...options, endpoints, token }, platform);
+  if (isUncaptured) countUncaptured(transport.url(0), 1);
+  return new Client(new Session(transport));
 }
 
 function savedContext(wanted: string | undefined): Context {

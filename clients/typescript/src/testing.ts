@@ -6,6 +6,8 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { runInThisContext } from "node:vm";
+import { capture } from "./capture.js";
 import { Client, ConfigError, UnavailableError } from "./node.js";
 
 export interface NodeOptions {
@@ -43,7 +45,14 @@ function packagedBinary(): string | undefined {
   return undefined;
 }
 
-/** Starts an empty node on a free loopback port, with its data in a temporary directory. */
+/** Jest gives each test file a copy of `process.env`, while child processes inherit the original. */
+const environments = () => [process.env, runInThisContext("globalThis.process?.env") ?? process.env];
+
+/**
+ * Starts an empty node on a free loopback port, with its data in a temporary directory.
+ * Until it is closed, `connect()` without an endpoint or context reaches the newest node, also in child processes.
+ * Throws `ConfigError` if a client from an earlier such call is still open, because that one may reach a real cluster.
+ */
 export async function startNode({ binary = packagedBinary() ?? "mmapd", env }: NodeOptions = {}): Promise<TestNode> {
   const cwd = await mkdtemp(join(tmpdir(), "mmapd-"));
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("MMAPD_"));
@@ -61,8 +70,10 @@ export async function startNode({ binary = packagedBinary() ?? "mmapd", env }: N
   if (!cleanups.size) process.once("exit", cleanUp);
   cleanups.add(atExit);
   let client: Client | undefined;
+  let endCapture: (() => void) | undefined;
   const close = async () => {
     await client?.close();
+    endCapture?.();
     child.kill("SIGKILL");
     await exited;
     cleanups.delete(atExit);
@@ -90,6 +101,7 @@ export async function startNode({ binary = packagedBinary() ?? "mmapd", env }: N
     });
     client = new Client({ endpoints: url });
     await client.txn({});
+    endCapture = capture(url, environments());
     return { url, client, close, [Symbol.asyncDispose]: close };
   } catch (error) {
     await close();

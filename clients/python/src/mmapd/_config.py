@@ -12,6 +12,7 @@ from typing import Any
 
 import httpx
 
+from ._capture import capturing_node
 from ._credentials import File, Reloaded, Token, tls_from
 from ._errors import ConfigError
 from ._token_command import TokenCommand
@@ -88,9 +89,14 @@ def resolve(
 
     Arguments override variables, which override the context.
     """
+    test_node = capturing_node()
     if endpoints is None:
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
+        if context and endpoints == test_node:
+            endpoints = ""
     context = context or os.environ.get("MMAPD_CONTEXT")
+    if test_node and not context and not node_urls(endpoints):
+        endpoints = test_node
     check_variables(has_cluster=bool(node_urls(endpoints) or context))
     if not token and not token_file:
         token = os.environ.get("MMAPD_TOKEN")

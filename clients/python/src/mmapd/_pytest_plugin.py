@@ -14,7 +14,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def mmapd_node(pytestconfig: pytest.Config) -> Iterator[Node]:
-    """An empty mmapd node for this test."""
+    """An empty mmapd node for this test. `mmapd.connect()` reaches it, also in child processes."""
     with Node(pytestconfig.getoption("mmapd")) as node:
         yield node
 

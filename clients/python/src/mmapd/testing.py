@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from . import Client, ConfigError, Unavailable
+from ._capture import capture
 
 __all__ = ["Node"]
 
@@ -34,6 +35,9 @@ class Node:
 
     By default it runs the binary of `mmapd[server]`, or else `mmapd` in `PATH`.
     `env` holds settings, such as `{"MMAPD_WATCH__PROGRESS": "1s"}`. The caller's own `MMAPD_*` variables are ignored.
+
+    Until it is closed, `connect()` without an endpoint or context reaches the newest node, also in child processes.
+    Raises ConfigError if a client from an earlier such call is still open, because that one may reach a real cluster.
     """
 
     url: str
@@ -64,6 +68,7 @@ class Node:
             self.url = f"http://{address[1]}"
             with Client(self.url) as client:
                 client.txn()
+            cleanup.enter_context(capture(self.url))
             self._cleanup = cleanup.pop_all()
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ import typing
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
+from .._capture import capturing_node, note_uncaptured
 from .._config import node_urls, resolve
 from .._credentials import File, Reloaded, Token, tls_from, token_from
 from .._errors import InvalidConfig
@@ -220,8 +221,9 @@ def connect(
     certificates are read again when they change. With a token command, this call blocks until that has run once.
     See `Client` for the other options.
     """
+    is_uncaptured = not (node_urls(endpoints or "") or context or capturing_node())
     urls, token, token_file, tls = resolve(endpoints, context, token, token_file, cacert, cert, key)
-    return Client(
+    client = Client(
         urls,
         token=token,
         token_file=token_file,
@@ -231,3 +233,6 @@ def connect(
         idle_timeout=idle_timeout,
         max_connections=max_connections,
     )
+    if is_uncaptured:
+        note_uncaptured(client._transport)
+    return client
