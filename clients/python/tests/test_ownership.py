@@ -1,5 +1,6 @@
 """A lock or a registration seems held only while it is."""
 
+import asyncio
 import multiprocessing
 import queue
 
@@ -30,6 +31,44 @@ def test_a_strict_block_raises_after_an_eviction(db: mmapd.Client, mmapd_node: N
         with pytest.raises(mmapd.LockLost):
             held.put("a", 1)
         raise KeyError
+
+
+def test_an_unnoticed_loss_raises_by_default(db: mmapd.Client, mmapd_node: Node) -> None:
+    async def main() -> None:
+        async with mmapd.aio.connect(mmapd_node.url) as client, client.lock("jobs", ttl=600) as held:
+            evict(mmapd_node, held)
+
+    with pytest.raises(mmapd.LockLost), db.lock("jobs", ttl=600) as held:
+        assert not held.lost and not held.wait_lost(0)
+        evict(mmapd_node, held)
+    with pytest.raises(mmapd.LockLost), db.elect("leader", "a", ttl=3) as held:
+        evict(mmapd_node, held)
+        until(lambda: not db.get("leader"))
+    with pytest.raises(mmapd.LockLost):
+        asyncio.run(main())
+
+
+def test_a_handled_loss_does_not_raise(db: mmapd.Client, mmapd_node: Node) -> None:
+    lost: list[mmapd.Lock] = []
+    with db.lock("callback", ttl=600, on_lost=lost.append) as held:
+        evict(mmapd_node, held)
+    until(lambda: lost == [held])
+    with db.lock("wait", ttl=3) as held:
+        evict(mmapd_node, held)
+        assert held.wait_lost(60)
+    with db.lock("poll", ttl=3) as held:
+        evict(mmapd_node, held)
+        until(lambda: held.lost)
+    with db.lock("write", ttl=600) as held:
+        evict(mmapd_node, held)
+        with pytest.raises(mmapd.LockLost):
+            held.put("a", 1)
+    with db.lock("lenient", ttl=600, strict=False) as held:
+        evict(mmapd_node, held)
+    with db.lock("released", ttl=600) as held:
+        held.close()
+    with db.lock("closed", ttl=600):
+        db.close()
 
 
 def test_a_leader_learns_of_its_eviction(db: mmapd.Client, mmapd_node: Node, caplog: pytest.LogCaptureFixture) -> None:

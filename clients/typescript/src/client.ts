@@ -85,7 +85,7 @@ export class Client extends Keys implements AsyncDisposable {
     return acquire(this.session, name, options);
   }
 
-  /** Holds a lock while `work` runs. With `strict`, it throws `LockLostError` if the lock was lost meanwhile. */
+  /** Holds a lock while `work` runs. Throws `LockLostError` if the lock was lost unnoticed; see `strict`. */
   async withLock<T>(name: Key, work: (held: Lock) => T | Promise<T>, options: LockOptions = {}): Promise<T> {
     const held = await this.lock(name, options);
     try {

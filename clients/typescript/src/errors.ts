@@ -51,7 +51,7 @@ export class BoundFailedError extends PreconditionFailedError {
   ttl?: number;
 }
 
-/** The lock is no longer held: a fenced write was rejected, or a `strict` lock was lost before its release. */
+/** The lock is no longer held: a fenced write was rejected, or a block was not protected to its end. */
 export class LockLostError extends PreconditionFailedError {
   override name = "LockLostError";
 }

@@ -1,6 +1,7 @@
 // Leases that are renewed in the background.
 
 import { LockLostError, MmapdError, PreconditionFailedError } from "./errors.js";
+import { LossNotice } from "./notice.js";
 import type { CallOptions } from "./options.js";
 import { OtherClusterError, recast } from "./protocol.js";
 import { Renewer } from "./renewer.js";
@@ -21,6 +22,8 @@ export interface LossOptions<T> {
 export class Lease extends Resource {
   /** @internal */
   onLoss?: (reason: unknown) => void;
+  /** @internal */
+  readonly notice = new LossNotice(this.life.signal);
   readonly #renewer: Renewer;
   readonly #deadline?: number;
   #tasks: Promise<void>[] = [];
@@ -39,13 +42,23 @@ export class Lease extends Resource {
 
   /** Aborts before the lease can have expired, once it is known to be revoked, or when it is closed. */
   get signal(): AbortSignal {
-    return this.life.signal;
+    return this.notice.signal;
   }
 
   /** Like `signal.aborted`, but also exact while the event loop is blocked. */
   get lost(): boolean {
+    return this.hasEnded && this.notice.reveal();
+  }
+
+  /** @internal `lost` for the client's own use. */
+  get hasEnded(): boolean {
     this.#checkExpiry();
-    return this.signal.aborted;
+    return this.life.signal.aborted;
+  }
+
+  /** @internal */
+  get endedBy(): unknown {
+    return this.life.signal.reason;
   }
 
   /** @internal */
@@ -68,7 +81,7 @@ export class Lease extends Resource {
 
   /** @internal */
   lose(cause: unknown): void {
-    if (this.signal.aborted) return;
+    if (this.life.signal.aborted) return;
     const isEvicted = cause instanceof PreconditionFailedError && cause.code !== "other-cluster";
     const reason = isEvicted ? recast(cause, LockLostError) : cause;
     this.#checksAtClose = false;
@@ -114,16 +127,16 @@ export class Lease extends Resource {
   }
 
   async #keep(): Promise<void> {
-    await this.#renewer.sleepUntilDue(this.signal);
-    while (!this.lost) {
-      await this.#renewer.inTurn(this.signal, async () => {
-        if (!this.lost) await this.check(this.signal);
+    await this.#renewer.sleepUntilDue(this.life.signal);
+    while (!this.hasEnded) {
+      await this.#renewer.inTurn(this.life.signal, async () => {
+        if (!this.hasEnded) await this.check(this.life.signal);
       });
-      await this.#renewer.sleepUntilDue(this.signal);
+      await this.#renewer.sleepUntilDue(this.life.signal);
     }
   }
 
   async #guard(): Promise<void> {
-    while (!this.lost) await sleepUntil(() => this.#renewer.validUntil, this.signal);
+    while (!this.hasEnded) await sleepUntil(() => this.#renewer.validUntil, this.life.signal);
   }
 }

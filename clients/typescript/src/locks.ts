@@ -1,6 +1,13 @@
 // Locks with fenced writes.
 
-import { ConflictError, LockLostError, NotFoundError, PreconditionFailedError, UnavailableError } from "./errors.js";
+import {
+  ClosedError,
+  ConflictError,
+  LockLostError,
+  NotFoundError,
+  PreconditionFailedError,
+  UnavailableError,
+} from "./errors.js";
 import { campaign, warnAboutEtcd } from "./etcd.js";
 import { GRACE_PAUSE, Grace } from "./grace.js";
 import { type ConditionalOptions, Keys } from "./keys.js";
@@ -14,7 +21,11 @@ import type { Call, Reply } from "./transport.js";
 import { duration, type Key, keyText, percentEncode, toJson, type Value } from "./values.js";
 
 export interface LockOptions extends LeaseOptions, LossOptions<Lock> {
-  /** Makes the end of `withLock` or `await using` throw `LockLostError` if the lock was lost before its release. */
+  /**
+   * Whether the end of `withLock` or `await using` throws `LockLostError` if the lock was lost before its release.
+   * By default it does, unless there is an `onLost`, or the program has seen the loss through `lost`, `signal` or a
+   * fenced write.
+   */
   strict?: boolean;
   /** Fails with `ConflictError` if another client still holds the lock after so many milliseconds. 0 does not wait. */
   timeout?: number;
@@ -31,7 +42,8 @@ export class Lock extends Keys implements AsyncDisposable {
   readonly token: number;
   readonly lease: Lease;
   readonly #fence: Record<string, string>;
-  #isStrict = false;
+  /** Undefined if it depends on whether the program has seen the loss. */
+  #isStrict?: boolean;
   #loss?: unknown;
   #isReleased = false;
 
@@ -54,12 +66,12 @@ export class Lock extends Keys implements AsyncDisposable {
     return this.lease.lost;
   }
 
-  /** Releases the lock. Unlike the end of a `strict` block, this never throws. */
+  /** Releases the lock. Unlike the end of a block, this never throws. */
   close(): Promise<void> {
     if (!this.#isReleased) {
       this.#isReleased = true;
       // Closing the client also ends the lock early.
-      if (this.lost) this.#loss ??= this.signal.reason;
+      if (this.lease.hasEnded) this.#loss ??= this.lease.endedBy;
     }
     return this.lease.close();
   }
@@ -74,14 +86,16 @@ export class Lock extends Keys implements AsyncDisposable {
   async endBlock(): Promise<void> {
     await this.close();
     const cause = this.#loss;
-    if (this.#isStrict && cause) throw new LockLostError(`the lock ${quote(this.name)} was lost: ${cause}`, { cause });
+    // A program that has closed its client knows that it holds no lock.
+    const isStrict = this.#isStrict ?? !(this.lease.notice.isSeen || cause instanceof ClosedError);
+    if (isStrict && cause) throw new LockLostError(`the lock ${quote(this.name)} was lost: ${cause}`, { cause });
   }
 
   /** @internal Begins to detect and report the lock's loss. */
-  monitor({ strict = false, onLost }: LockOptions): this {
+  monitor({ strict, onLost }: LockOptions): this {
     const { log } = this.session.transport;
-    this.#isStrict = strict;
-    this.lease.fence(this.#fence, strict);
+    this.#isStrict = strict ?? (onLost ? false : undefined);
+    this.lease.fence(this.#fence, strict ?? true);
     this.lease.onLoss = (reason) => {
       this.#loss = reason;
       log.warn(`the lock ${quote(this.name)} was lost: ${reason}`);
@@ -116,6 +130,7 @@ export class Lock extends Keys implements AsyncDisposable {
       if (error.reason === "bound" || (options.ifRevision !== undefined && error.reason === "condition")) throw error;
       const lost = recast(error, LockLostError);
       this.lease.lose(lost);
+      this.lease.notice.isSeen = true;
       throw lost;
     }
   }

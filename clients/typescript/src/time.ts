@@ -27,14 +27,17 @@ export function onAbort(signal: AbortSignal | undefined, handler: () => void): (
   if (signal?.aborted) handler();
   if (!signal || signal.aborted) return () => {};
   const all = handlers.get(signal) ?? new Set();
-  if (!handlers.has(signal)) {
-    handlers.set(signal, all);
-    signal.addEventListener("abort", () => {
-      for (const each of all) each();
-    });
-  }
+  handlers.set(signal, all);
+  if (!all.size) signal.addEventListener("abort", runHandlers);
   all.add(handler);
-  return () => all.delete(handler);
+  return () => {
+    // A leftover listener on a lock's signal would pass for the program's callback.
+    if (all.delete(handler) && !all.size) signal.removeEventListener("abort", runHandlers);
+  };
+}
+
+function runHandlers(this: AbortSignal): void {
+  for (const each of handlers.get(this) ?? []) each();
 }
 
 /** Aborts with any of its parents or after a timeout. Unlike `AbortSignal.any`, it leaves nothing behind once ended. */

@@ -192,7 +192,8 @@ withNode("each likely mistake gets one warning", async (db) => {
 });
 
 withNode("a lock that expires while the event loop is blocked is reported", async (db) => {
-  await db.withLock("a", () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000), { ttl: 1000 });
+  const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000);
+  await assert.rejects(db.withLock("a", block, { ttl: 1000 }), { name: "LockLostError" });
   assert.match(db.warnings.join(), /the lock "a" was lost/);
 });
 

@@ -1,7 +1,9 @@
 // Lost locks and keys, hung nodes, proxies, bursts, and another cluster at the same address.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { describe } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { type Lock, LockLostError, UnavailableError } from "mmapd";
 import { startNode } from "mmapd/testing";
 import { client, startProxy, until, withNode } from "./support.js";
@@ -39,11 +41,56 @@ describe("faults", { concurrency: true }, () => {
       db.withLock("a", (held) => evict(url, held).then(() => assert.fail("own")), strict),
       /own/,
     );
-    await db.withLock("a", (held) => evict(url, held));
+    await db.withLock("a", (held) => evict(url, held), { strict: false });
     await assert.rejects(
       db.withLock("a", () => db.close(), strict),
       LockLostError,
     );
+  });
+
+  withNode("an unnoticed loss throws by default", async (db, url) => {
+    await assert.rejects(
+      db.withLock("a", (held) => evict(url, held), { ttl: 600_000 }),
+      LockLostError,
+    );
+    await assert.rejects(async () => {
+      await using held = await db.lock("b", { ttl: 600_000 });
+      // Only the release finds this loss, so the listener cannot tell it from a release.
+      held.signal.addEventListener("abort", () => held.lost);
+      await evict(url, held);
+    }, LockLostError);
+    await assert.rejects(async () => {
+      await using held = await db.elect("c", "me", { ttl: 4000 });
+      const { signal } = held;
+      await Promise.all([sleep(1, 0, { signal }), db.get("c", { signal })]);
+      assert.ok(!held.lost && !signal.aborted);
+      await evict(url, held);
+      await until(async () => !(await db.get("c")));
+    }, LockLostError);
+  });
+
+  withNode("a handled loss does not throw", async (db, url) => {
+    const ways: ((held: Lock) => Promise<unknown>)[] = [
+      (held) => until(() => held.lost),
+      (held) => until(() => held.signal.aborted),
+      async ({ signal }) => signal.aborted || once(signal, "abort"),
+      ({ signal }) => assert.rejects(sleep(600_000, 0, { signal })),
+      ({ signal }) =>
+        assert.rejects(
+          until(() => signal.throwIfAborted()),
+          LockLostError,
+        ),
+      (held) => assert.rejects(held.put("a", 1), LockLostError),
+    ];
+    const blocks = ways.map((see, n) =>
+      db.withLock(`${n}`, (held) => evict(url, held).then(() => see(held)), { ttl: 4000 }),
+    );
+    await Promise.all(blocks);
+    const lost: Lock[] = [];
+    await db.withLock("callback", (held) => evict(url, held), { ttl: 600_000, onLost: (held) => lost.push(held) });
+    assert.equal(lost.length, 1);
+    await db.withLock("released", (held) => held.close());
+    await db.withLock("closed", () => db.close());
   });
 
   withNode("a registration returns after an overlap, but not after a deletion", async (db) => {

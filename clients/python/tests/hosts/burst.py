@@ -14,12 +14,12 @@ NUMBERS = [number % 100 for number in range(10_000)]
 
 async def in_asyncio() -> None:
     worker = AsyncWorker()
-    async with worker.db as db, db.lock(f"{PREFIX}lock", strict=True):
+    async with worker.db as db, db.lock(f"{PREFIX}lock"):
         await asyncio.gather(*map(worker.read, NUMBERS))
 
 
 def in_threads() -> None:
-    with mmapd.connect() as db, db.lock(f"{PREFIX}lock", strict=True), ThreadPoolExecutor(500) as pool:
+    with mmapd.connect() as db, db.lock(f"{PREFIX}lock"), ThreadPoolExecutor(500) as pool:
         list(pool.map(lambda number: check_user(number, db.get(f"{PREFIX}users/{number}")), NUMBERS))
 
 

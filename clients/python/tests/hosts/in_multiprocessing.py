@@ -15,7 +15,7 @@ def child() -> None:
 
 with (
     worker.db as db,
-    db.lock(f"{PREFIX}parent", strict=True) as held,
+    db.lock(f"{PREFIX}parent") as held,
     db.register(f"{PREFIX}service", "here") as registration,
 ):
     children = [multiprocessing.get_context("fork").Process(target=child) for _ in range(2)]

@@ -26,7 +26,7 @@ class Worker:
         phase = self.config[f"{PREFIX}config/phase"].text
         for number in random.sample(range(100), 10):
             check_user(number, self.db.get(f"{PREFIX}users/{number}"))
-        with self.db.lock(f"{PREFIX}lock", strict=True) as held:
+        with self.db.lock(f"{PREFIX}lock") as held:
             counter = held.get(f"{PREFIX}counter")
             assert counter
             held.put(counter.key, counter.json() + 1)
@@ -49,7 +49,7 @@ class AsyncWorker:
     async def round(self) -> str:
         phase = self.config[f"{PREFIX}config/phase"].text
         await asyncio.gather(*map(self.read, random.sample(range(100), 10)))
-        async with self.db.lock(f"{PREFIX}lock", strict=True) as held:
+        async with self.db.lock(f"{PREFIX}lock") as held:
             counter = await held.get(f"{PREFIX}counter")
             assert counter
             await held.put(counter.key, counter.json() + 1)

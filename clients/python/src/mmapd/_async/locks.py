@@ -37,7 +37,7 @@ from .watch import Watch
 class Lock(Keys):
     """A held lock. Writes through it raise LockLost, and change nothing, once the lock is no longer held."""
 
-    def __init__(self, scope: Scope, name: Key, token: int, lease: Lease, strict: bool) -> None:
+    def __init__(self, scope: Scope, name: Key, token: int, lease: Lease, strict: bool | None) -> None:
         super().__init__(scope)
         self.name = key_text(name)
         self.token = token
@@ -78,6 +78,7 @@ class Lock(Keys):
         self, request: Request, end: float, idempotency_key: str | None = None, if_revision: int | None = None
     ) -> Reply:
         if self.lease._home.is_inherited:
+            self.lease._is_loss_seen = True
             raise LockLost(f"the lock {self.name!r} belongs to the parent process")
         request.headers.update(self._fence)
         request.origin = self.lease._origin
@@ -87,6 +88,7 @@ class Lock(Keys):
             if error.reason == "bound" or (if_revision is not None and error.reason == "condition"):
                 raise
             await self.lease._evict(error)
+            self.lease._is_loss_seen = True
             raise recast(error, LockLost) from None
 
     async def close(self) -> None:
@@ -94,7 +96,7 @@ class Lock(Keys):
         await self.lease.close()
 
     async def __aenter__(self) -> Self:
-        if self.lost:
+        if self.lease._has_ended():
             await self.close()
             raise LockLost(self.lease._loss or f"the lock {self.name!r} was released; call `lock` for each `with`")
         with mutex():
@@ -104,14 +106,16 @@ class Lock(Keys):
         return self
 
     async def __aexit__(self, raised: object = None, *_: object) -> None:
+        # Decided first, because the release also wakes `wait_lost`.
+        is_strict = not (self.lease._on_lost or self.lease._is_loss_seen) if self._strict is None else self._strict
         try:
-            if (self._strict or self.lease._on_lost) and not raised and not self.lost:
+            if (is_strict or self.lease._on_lost) and not raised and not self.lease._has_ended():
                 # Finds an eviction since the last renewal.
                 with suppress(Error):
                     await self.lease._check(min(self._transport.timeout, (self.lease._valid_until - now()) / 2))
         finally:
             await self.close()
-        if self._strict and self.lease._loss and not raised:
+        if is_strict and self.lease._loss and not raised:
             raise LockLost(self.lease._loss)
 
 
@@ -121,7 +125,7 @@ async def acquire(
     ttl: float,
     timeout: float | None,
     *,
-    strict: bool,
+    strict: bool | None,
     on_lost: Callable[[Lock], object] | None,
     etcd: bool,
     owner: str | None = None,

@@ -147,7 +147,7 @@ class Client(Keys):
         ttl: float = 10,
         timeout: float | None = None,
         owner: str | None = None,
-        strict: bool = False,
+        strict: bool | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         etcd: bool = False,
     ) -> Lock:
@@ -155,8 +155,10 @@ class Client(Keys):
 
         Raises Conflict if another client still holds the lock after `timeout`; 0 does not wait.
         `owner` describes the holder in `mmapctl lock ls`, by default with the host name and process ID.
-        If the lock is lost, `on_lost` runs in the background. With `strict`, the `with` block also raises LockLost at
-        its end. `etcd` also excludes etcd clients that use this name for a lock or an election.
+        If the lock is lost, `on_lost` runs in the background. Without `on_lost`, the `with` block raises LockLost at
+        its end, unless the program has seen the loss through `lost`, `wait_lost` or a fenced write.
+        With `strict=True` the block raises after every loss, and with `strict=False` after none.
+        `etcd` also excludes etcd clients that use this name for a lock or an election.
         """
         return acquire(self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, etcd=etcd, owner=owner)
 
@@ -168,7 +170,7 @@ class Client(Keys):
         *,
         ttl: float = 10,
         timeout: float | None = None,
-        strict: bool = False,
+        strict: bool | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         etcd: bool = False,
     ) -> Lock:

@@ -143,12 +143,20 @@ class Lease(_Renewed):
         self._lost = False
         # Why the lease was lost before it was closed.
         self._loss: str | None = None
+        # Whether the program has learned of the loss, from `lost` or from a fenced write.
+        self._is_loss_seen = False
         self._callback: Task | None = None
         self._changed = Signal()
 
     @property
     def lost(self) -> bool:
         """Turns true before the lease can have expired, or once it is known to be revoked, and stays true."""
+        if has_ended := self._has_ended():
+            self._is_loss_seen = True
+        return has_ended
+
+    def _has_ended(self) -> bool:
+        """`lost` for the client's own use."""
         if now() >= self._valid_until or self._home.is_inherited:
             self._lost = True
         return self._lost
@@ -156,13 +164,13 @@ class Lease(_Renewed):
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
         end = end_of(timeout)
-        while not self.lost and now() < end:
-            self._changed.wait(lambda: self.lost, min(_STEP, min(end, self._valid_until) - now()))
+        while not self._has_ended() and now() < end:
+            self._changed.wait(self._has_ended, min(_STEP, min(end, self._valid_until) - now()))
         return self.lost
 
     def close(self) -> None:
         """Revokes the lease. It can be called repeatedly."""
-        if self._task and self.lost:
+        if self._task and self._has_ended():
             self._lose("it was not renewed in time")
         super().close()
 
@@ -209,7 +217,7 @@ class Lease(_Renewed):
         else:
             if self._key_state not in (None, "attached"):
                 self._evict(Error("its key in etcd's queue is gone"))
-            elif not self.lost:
+            elif not self._has_ended():
                 self._valid_until = valid_until
 
     def _evict(self, cause: Error) -> None:
@@ -220,9 +228,9 @@ class Lease(_Renewed):
     def _keep(self) -> None:
         try:
             self._sleep_until_due()
-            while not self.lost:
+            while not self._has_ended():
                 with self._transport.periodic_turn(self._valid_until - now()):
-                    if self.lost:
+                    if self._has_ended():
                         break
                     self._check()
                 self._sleep_until_due()
