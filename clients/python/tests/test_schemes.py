@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,12 @@ def test_a_variable_counts_as_a_token(monkeypatch: pytest.MonkeyPatch, name: str
     monkeypatch.setenv(f"MMAPD_{name}", value)
     monkeypatch.setenv("MMAPD_ENDPOINTS", "db1.invalid:1")
     assert urls(mmapd.connect()) == ["https://db1.invalid:1"]
+
+
+def test_a_client_certificate_counts_too() -> None:
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -out cert.pem -keyout key.pem"
+    subprocess.run(command.split(), check=True, capture_output=True)
+    assert urls(mmapd.connect("db1.invalid:1", cert="cert.pem", key="key.pem")) == ["https://db1.invalid:1"]
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])

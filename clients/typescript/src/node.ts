@@ -70,7 +70,7 @@ export function connect(target: Target = {}): Client {
   }
   const tokenCommand = command?.trim() && !token ? new TokenCommand(command, log) : undefined;
   if (tokenCommand) token = () => tokenCommand.get();
-  const hints = { hasTls: Boolean(cacert || saved.ca), hasToken: Boolean(token), saved: saved.endpoints };
+  const hints = { hasTls: Boolean(cacert || saved.ca), hasCredential: Boolean(token || cert), saved: saved.endpoints };
   const endpoints = nodeUrls(named.length ? given : (saved.endpoints ?? "127.0.0.1:3001"), hints);
   if (options.fetch && (options.cacert || options.cert))
     throw new ConfigError("with `fetch`, configure TLS in that function");

@@ -87,7 +87,7 @@ export function target(request: Request, timeout: string): string {
 /** What decides the scheme of a bare HOST:PORT. */
 interface SchemeHints {
   hasTls?: boolean;
-  hasToken?: boolean;
+  hasCredential?: boolean;
   /** The URLs of a context, which keep their scheme. */
   saved?: readonly string[];
 }
@@ -96,11 +96,11 @@ function isLoopback(url: string): boolean {
   return URL.canParse(url) && /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(url).hostname);
 }
 
-/** The scheme is https with TLS settings, or if a token would cross the network. */
-function withScheme(address: string, { hasTls, hasToken, saved }: SchemeHints): string {
+/** The scheme is https with TLS settings, or if a credential would cross the network. */
+function withScheme(address: string, { hasTls, hasCredential, saved }: SchemeHints): string {
   const [secure, plain] = [`https://${address}`, `http://${address}`];
   if (hasTls || saved?.includes(secure)) return secure;
-  return hasToken && !saved?.includes(plain) && !isLoopback(plain) ? secure : plain;
+  return hasCredential && !saved?.includes(plain) && !isLoopback(plain) ? secure : plain;
 }
 
 export function nodeUrls(endpoints: string | readonly string[], hints: SchemeHints = {}): string[] {

@@ -99,7 +99,7 @@ export class Transport {
 
   constructor(options: ClientOptions, platform: Platform = {}) {
     const { token, fetch: custom, maxConnections = 32 } = options;
-    this.urls = nodeUrls(options.endpoints, { hasToken: Boolean(token) });
+    this.urls = nodeUrls(options.endpoints, { hasCredential: Boolean(token) });
     this.timeout = options.timeout ?? 5000;
     this.deadline = options.deadline ?? 30_000;
     this.idleTimeout = options.idleTimeout ?? 30_000;

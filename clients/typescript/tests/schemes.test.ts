@@ -38,8 +38,13 @@ test("a token means https outside loopback", async () => {
   }
 });
 
-test("a variable counts as a token", async () => {
-  const variables = { MMAPD_TOKEN: "a", MMAPD_TOKEN_FILE: tokenFile, MMAPD_TOKEN_COMMAND: "echo a" };
+test("a variable counts as a credential", async () => {
+  const variables = {
+    MMAPD_TOKEN: "a",
+    MMAPD_TOKEN_FILE: tokenFile,
+    MMAPD_TOKEN_COMMAND: "echo a",
+    MMAPD_CERT: "cert.pem",
+  };
   for (const [name, value] of Object.entries(variables)) {
     process.env[name] = value;
     const origin = await originOf({ endpoints: "db1.invalid:1" }).finally(() => delete process.env[name]);

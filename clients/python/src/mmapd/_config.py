@@ -20,9 +20,9 @@ from ._variables import check_variables
 
 
 def node_urls(
-    endpoints: str | Sequence[str], *, has_tls: bool = False, has_token: bool = False, saved: Collection[str] = ()
+    endpoints: str | Sequence[str], *, has_tls: bool = False, has_credential: bool = False, saved: Collection[str] = ()
 ) -> list[str]:
-    """A bare HOST:PORT means https with TLS settings, or if a token would cross the network.
+    """A bare HOST:PORT means https with TLS settings, or if a credential would cross the network.
 
     Without TLS settings, one of the `saved` URLs keeps its scheme.
     """
@@ -34,7 +34,7 @@ def node_urls(
         secure, plain = f"https://{address}", f"http://{address}"
         if has_tls or secure in saved:
             return secure
-        return secure if has_token and plain not in saved and not _is_loopback(address) else plain
+        return secure if has_credential and plain not in saved and not _is_loopback(address) else plain
 
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     return [_checked_url(url_of(text.strip().rstrip("/"))) for text in texts if text.strip()]
@@ -121,7 +121,8 @@ def resolve(
             token = token or saved.get("token")
     if command and command.strip() and not token and not token_file:
         token = TokenCommand(command)
-    expand = partial(node_urls, has_tls=bool(cacert or saved.get("ca")), has_token=bool(token or token_file), saved=own)
+    has_credential = bool(token or token_file or cert)
+    expand = partial(node_urls, has_tls=bool(cacert or saved.get("ca")), has_credential=has_credential, saved=own)
     urls = expand(endpoints) or expand(own or "127.0.0.1:3001")
     needs_tls = any(url.startswith("https:") for url in urls)
     return urls, token, token_file, tls_from(cacert, saved.get("ca", ""), cert, key) if needs_tls else None

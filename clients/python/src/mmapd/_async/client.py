@@ -54,7 +54,7 @@ class Client(Keys):
         idle_timeout: float = 30,
         max_connections: int = 32,
     ) -> None:
-        urls = node_urls(endpoints, has_tls=bool(tls), has_token=bool(token or token_file))
+        urls = node_urls(endpoints, has_tls=bool(tls), has_credential=bool(token or token_file))
         transport = Transport(
             urls,
             token or (token_from(token_file) if token_file else ""),
