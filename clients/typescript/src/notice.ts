@@ -3,6 +3,12 @@
 import { ClosedError } from "./errors.js";
 import { onAbort } from "./time.js";
 
+/**
+ * Node.js's `fetch` leaves its listener on the signal after the response, where it would hide a later loss.
+ * Only its source tells it from a program's callback.
+ */
+const isFromFetch = (listener: unknown) => typeof listener === "function" && String(listener).includes("acRef.deref()");
+
 /** @internal */
 export class LossNotice {
   isSeen = false;
@@ -48,7 +54,7 @@ export class LossNotice {
       throwIfAborted.call(signal);
     };
     signal.addEventListener = (...args: Parameters<typeof addEventListener>) => {
-      listeners.add(args[1]);
+      if (!isFromFetch(args[1])) listeners.add(args[1]);
       addEventListener.apply(signal, args);
     };
     signal.removeEventListener = (...args: Parameters<typeof removeEventListener>) => {

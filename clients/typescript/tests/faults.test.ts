@@ -62,7 +62,7 @@ describe("faults", { concurrency: true }, () => {
     await assert.rejects(async () => {
       await using held = await db.elect("c", "me", { ttl: 4000 });
       const { signal } = held;
-      await Promise.all([sleep(1, 0, { signal }), db.get("c", { signal })]);
+      await Promise.all([sleep(1, 0, { signal }), db.get("c", { signal }), fetch(`${url}/readyz`, { signal })]);
       assert.ok(!held.lost && !signal.aborted);
       await evict(url, held);
       await until(async () => !(await db.get("c")));
