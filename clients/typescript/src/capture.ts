@@ -3,8 +3,11 @@
 import { ConfigError } from "./errors.js";
 import { mayRead } from "./variables.js";
 
-/** Tells the clients in child processes that MMAPD_ENDPOINTS is a test node's. The Python client reads it too. */
-const MARKER = "MMAPD_TEST_NODE";
+/**
+ * Tells the clients in child processes that MMAPD_ENDPOINTS is a test node's. The Python client reads it too.
+ * The underscore keeps a server from reporting it as an unknown setting.
+ */
+const MARKER = "_MMAPD_TEST_NODE";
 
 type Variables = Record<string, string | undefined>;
 

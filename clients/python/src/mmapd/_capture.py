@@ -11,7 +11,8 @@ from ._errors import ConfigError
 from ._process import mutex
 
 # Tells the clients in child processes that MMAPD_ENDPOINTS is a test node's. The TypeScript client reads it too.
-_MARKER = "MMAPD_TEST_NODE"
+# The underscore keeps a server from reporting it as an unknown setting.
+_MARKER = "_MMAPD_TEST_NODE"
 
 
 class _Transport(Protocol):
