@@ -222,6 +222,7 @@ pub fn read(format: Format, bytes: &[u8], options: Options<'_>) -> Result<Parsed
             warnings.add(Warning::Latin1, key);
         }
     }
+    warnings.check()?;
     Ok(Parsed { settings, warnings: warnings.messages() })
 }
 

@@ -140,10 +140,11 @@ impl<'a> Flattener<'a> {
     fn scalar(&self, text: &str) -> (Option<String>, Option<Warning>) {
         match resolve(self.format, text) {
             Scalar::Json(json) if self.typed => (Some(json), None),
-            Scalar::AmbiguousNumber(json) if self.typed => {
-                (Some(json), Some(Warning::AmbiguousNumber))
-            }
+            Scalar::AmbiguousNumber(json) if self.typed => (Some(json), Some(Warning::Misread)),
             Scalar::Json(_) | Scalar::AmbiguousNumber(_) => (None, Some(Warning::TypeLost)),
+            Scalar::Ambiguous if self.typed && matches!(text, "no" | "No" | "off" | "Off") => {
+                (None, Some(Warning::Misread))
+            }
             Scalar::Ambiguous if self.typed => (None, Some(Warning::AmbiguousType)),
             Scalar::Ambiguous | Scalar::Text => (None, None),
         }

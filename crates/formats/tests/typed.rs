@@ -60,15 +60,13 @@ fn scalars_get_the_spelling_of_json_and_keep_their_digits() {
             assert_eq!(imported(format, format!("a{separator} {written}\n"), TYPED), expected);
         }
     }
-    let (document, warnings) = imported(Yaml, "a: 1234e56\nb: 0o17\nc: |\n  x", TYPED);
-    assert_eq!(document, r#"{"a":1234e56,"b":15,"c":"x"}"#);
-    assert!(warnings.starts_with(r#""a", "b": values such as"#), "{warnings}");
+    assert_eq!(imported(Yaml, "c: |\n  x", TYPED).0, r#"{"c":"x"}"#);
     assert_eq!(imported(Yaml, "a: [True, !!int '5', !!str 5]", TYPED).0, r#"{"a":[true,5,"5"]}"#);
 }
 
 #[test]
 fn ambiguous_scalars_stay_strings_with_a_warning() {
-    let yaml = "no On 0640 08 1_000 0b11 22:22 .inf 695e0514 2026-12-31 2026-12-31T07:32:00Z";
+    let yaml = "NO yes On 0640 08 1_000 0b11 22:22 .inf 695e0514 2026-12-31 2026-12-31T07:32:00Z";
     for (format, separator, values) in [(Yaml, ":", yaml), (Toml, "=", "inf 2026-12-31 07:32:00")] {
         for value in values.split(' ') {
             let text = format!("a{separator} {value}\nb{separator} [{value}]\n");
@@ -155,12 +153,12 @@ fn ordinary_files_are_read_with_and_without_types() {
 }
 
 #[test]
-fn a_list_gets_each_kind_of_warning() {
-    let (_, warnings) = imported(Yaml, "a: [no, {b: 0o17}, yes]", TYPED);
-    assert!(
-        warnings.contains(r#""a": dates"#) && warnings.contains(r#""a": values"#),
-        "{warnings}"
-    );
+fn values_that_would_be_misread_are_all_named() {
+    let yaml =
+        "a: no\nb: No\nc: off\nd: [Off]\ne: 1234e56\nf: [yes, {b: 0o17}]\ng: 'no'\nh: 1.0e3\n";
+    rejects(Yaml, yaml, TYPED, r#""a", "b", "c", "d", "e", "f": no and off"#);
+    let untyped = Options { typed: false, ..TYPED };
+    assert!(read(Yaml, yaml.as_bytes(), untyped).is_ok());
 }
 
 #[test]
