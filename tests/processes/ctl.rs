@@ -7,6 +7,7 @@ mod configuration;
 mod dead_members;
 mod edit;
 mod events;
+mod fence;
 mod formats;
 mod habits;
 mod help;
@@ -470,7 +471,8 @@ fn a_closed_pipe_changes_no_exit_code() {
     let archive = archive.to_str().expect("text");
     for (args, code) in [
         (&["txn", "--check", "if missing a"][..], PRECONDITION),
-        (&["txn", "if missing a"], Some(0)),
+        (&["txn", "if missing a"], PRECONDITION),
+        (&["txn", "if missing a", "else"], Some(0)),
         (&["get", "a"], Some(0)),
         (&["get", "none"], NOT_FOUND),
         (&["ls"], Some(0)),

@@ -24,7 +24,7 @@ mod url;
 pub mod usage;
 
 pub use units::{parse_duration, parse_size, show_duration, show_keys, show_size};
-pub use url::node_url;
+pub use url::{is_loopback, node_url};
 
 /// The mmapd version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -17,9 +17,27 @@ pub fn node_url(text: &str, scheme: &str) -> String {
     }
 }
 
+/// Whether `host:port` names this machine. `:3001` does.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.is_empty() || host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|it| it.is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_this_machine_is_loopback() {
+        for address in [":1", "LOCALHOST:1", "127.0.0.1:1", "127.9.9.9:1", "[::1]:1"] {
+            assert!(is_loopback(address), "{address}");
+        }
+        for address in ["db1:1", "localhost.example:1", "127.example:1", "10.0.0.1:1", "[::2]:1"] {
+            assert!(!is_loopback(address), "{address}");
+        }
+    }
 
     #[test]
     fn a_host_with_a_port_is_enough() {

@@ -21,7 +21,7 @@ use client::{Cmp, Compare, Entry};
 use filter::Exclusions;
 use source::{Source, Wanted};
 
-/// How many ignored files the warning names.
+/// How many ignored files a message names.
 const NAMED_MAX: usize = 10;
 /// The most keys that a writing transaction can compare.
 const COMPARED_MAX: usize = 100_000;
@@ -36,7 +36,7 @@ the file's extension or --format.
 All changes form one revision, which `undo` reverses. If they do not fit in one transaction (2048 by
 default), nothing is written; `apply --typed` splits them instead.
 
-Outside a terminal, the output hides passwords in URLs, and values whose name or section suggests a secret.";
+Values are shown only on a terminal, and only if the variable CI is not set.";
 
 /// Store a configuration file's settings with their types, atomically.
 #[derive(Args, Debug)]
@@ -90,7 +90,9 @@ impl Apply {
         let is_directory = self.path.is_dir();
         let mut source = self.read(is_directory).map_err(unchanged)?;
         let item = if is_directory { "file" } else { "setting" };
-        warn_of_ignored(&source.ignored);
+        if !source.skipped.is_empty() && !self.exclusions.gitignore {
+            show::aside(&format!("skipping what git ignores: {}", name_some(&source.skipped)));
+        }
         let mut files = std::mem::take(&mut source.files);
         if self.prune && files.is_empty() {
             return Err(Failure::other(format!(
@@ -107,6 +109,7 @@ impl Apply {
         let mut puts = Vec::new();
         let mut deletes = Vec::new();
         let mut kept = Vec::new();
+        let mut stale = BTreeSet::new();
         for current in listing {
             let path = self.path_of(&current.key);
             match files.remove(path) {
@@ -116,11 +119,21 @@ impl Apply {
                         && !self.changes_type(&wanted, &current) => {}
                 Some(wanted) => puts.push((current.key.clone(), wanted, Some(current))),
                 None if source.is_excluded(path).map_err(unchanged)? => {
+                    if !self.exclusions.gitignore && source.is_stale(path, &current.value) {
+                        stale.insert(path.to_vec());
+                    }
                     kept.push((current, EXCLUDED.to_owned()));
                 }
                 None if self.prune => deletes.push(current),
                 None => kept.push((current, format!("no {item}; --prune deletes it"))),
             }
+        }
+        if !stale.is_empty() {
+            return Err(Failure::other(format!(
+                "git ignores files that differ from their keys: {}; nothing was changed. Store one \
+                 with --exclude '!NAME', or keep their keys with --gitignore",
+                name_some(&stale)
+            )));
         }
         if let Some(shape) = shape {
             shape.check(kept.iter().map(|(entry, _)| entry))?;
@@ -132,17 +145,14 @@ impl Apply {
         puts.extend(files.into_iter().map(|(path, wanted)| (key_of(&path).into(), wanted, None)));
         puts.sort_by(|a, b| a.0.cmp(&b.0));
 
-        let hides_secrets = self.is_import && !show::is_for_people(common.output);
+        let shows_values = show::may_show_values(common.output);
         let mut diff = |key: &[u8], old: &[u8], new: &[u8]| {
-            if common.output != Output::Table {
+            if !shows_values {
                 String::new()
             } else if source.is_secret(self.path_of(key)) {
                 "  not shown, because git ignores the file\n".into()
-            } else if hides_secrets {
-                let hidden = diff::secrets(&self.prefix, self.path_of(key), [old, new]);
-                diff::unified(old, new, is_directory, hidden)
             } else {
-                diff::unified(old, new, is_directory, diff::Hidden::Nothing)
+                diff::unified(old, new, is_directory)
             }
         };
         let mut invalid_json = Vec::new();
@@ -229,18 +239,12 @@ impl Apply {
     }
 }
 
-fn warn_of_ignored(paths: &BTreeSet<Vec<u8>>) {
-    if paths.is_empty() {
-        return;
-    }
+fn name_some(paths: &BTreeSet<Vec<u8>>) -> String {
     let mut names: Vec<_> = paths.iter().take(NAMED_MAX).map(|path| show::text(path)).collect();
     if paths.len() > NAMED_MAX {
         names.push(format!("and {} more", paths.len() - NAMED_MAX));
     }
-    show::aside(&format!(
-        "warning: including files that git ignores: {}; pass --gitignore to skip them",
-        names.join(", ")
-    ));
+    names.join(", ")
 }
 
 pub(crate) fn expires(entry: &Entry) -> bool {

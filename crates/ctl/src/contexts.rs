@@ -190,7 +190,8 @@ pub(super) fn apply(common: &mut Common) -> Result<(), Failure> {
         return Ok(());
     };
     let context = saved.get(&name)?.clone();
-    let scheme = if context.ca.is_empty() { "http" } else { "https" };
+    let is_https = context.endpoints.iter().any(|url| url.starts_with("https://"));
+    let scheme = if is_https { "https" } else { "http" };
     let given: Vec<_> = common.endpoints.iter().map(|url| node_url(url, scheme)).collect();
     if !given.iter().all(|url| context.endpoints.contains(url)) {
         let why = format!("--endpoint or MMAPD_ENDPOINTS names a node outside of context {name:?}");
@@ -314,6 +315,7 @@ impl Login {
         let inherited = common.token_command.as_ref().map(|it| it.as_str().to_owned());
         if let Some(command) = self.token_command.or(inherited) {
             credentials::use_command(&mut common, &command, true);
+            common.expand_endpoints()?;
         }
         let common = &common;
         let previous = match &common.context {

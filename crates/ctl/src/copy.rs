@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use clap::Args;
 
+use super::neighbours::Matches;
 use super::past::only;
 use super::plan::{Apply, Change, Plan, same_content};
 use super::{Common, Failure, show};
@@ -49,6 +50,9 @@ impl Transfer {
         if sources.is_empty() {
             show::warn_if_wildcard(from);
             return Err(Failure::not_found(format!("no key matches {:?}", show::text(from))));
+        }
+        if deletes_source {
+            Matches::default().with(from, sources.iter().map(|it| &*it.key)).check(from, "")?;
         }
         let existing = list(to).all().await.map_err(Failure::of_read)?;
         let mut plan = Plan::default();

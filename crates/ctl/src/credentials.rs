@@ -73,6 +73,13 @@ pub(super) fn token(common: &Common) -> Option<String> {
     common.token.clone().or_else(|| common.token_command.as_ref()?.last_token())
 }
 
+/// Whether requests will carry a token or a client certificate.
+pub(super) fn is_given(common: &Common) -> bool {
+    common.token.as_deref().is_some_and(|it| !bare(it).is_empty())
+        || common.token_command.is_some()
+        || common.cert.is_some()
+}
+
 /// Adds the credentials of the options.
 pub(super) fn add(common: &Common, mut builder: Builder) -> Result<Builder, Failure> {
     if log::set_logger(&ClientLogger).is_ok() {

@@ -6,7 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::json;
 
-use super::keys::{Fence, explain_revision_zero, no_key_or_folder};
+use super::fence::Fence;
+use super::keys::{explain_revision_zero, no_key_or_folder};
+use super::neighbours::Matches;
 use super::past::only;
 use super::prefix::key_or_prefix;
 use super::{Common, Failure, Output, advice, plan, show};
@@ -66,9 +68,14 @@ impl Del {
 
     /// Prints how many keys were deleted.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let (client, selection) = (self.fence.client(common)?, self.selection()?);
+        let (client, selection) = (self.fence.client(common).await?, self.selection()?);
         if !matches!(selection, Selection::Key(_)) {
             advice::name_cluster(common)?;
+        }
+        if let Selection::Prefix(prefix) = selection {
+            Matches::read(&client, prefix)
+                .await?
+                .check(prefix, ", or use --range for all of them")?;
         }
         if self.dry_run {
             return preview(&client, selection, common.output).await;

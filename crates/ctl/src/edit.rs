@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::process::Command;
 
+use super::fence::{self, Fence};
 use super::signals::Signals;
 use super::{Common, Failure, show};
 use api::document::{Kind, Value};
@@ -39,7 +40,7 @@ pub struct Edit {
 impl Edit {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let editor = editor()?;
-        let client = common.client()?;
+        let client = Fence::default().client(common).await?;
         let opened = client.get(self.key.as_bytes()).await.map_err(Failure::of_read)?;
         let original = opened.as_ref().map_or(&[][..], |it| &it.value);
         if str::from_utf8(original).is_err() {
@@ -123,7 +124,12 @@ impl Edit {
             put = put.only_if_absent();
         }
         let done = put.await.map_err(|error| {
-            if error.is("precondition-failed") { conflict() } else { error.into() }
+            if error.is("precondition-failed") && !error.problem().is_some_and(fence::has_rejected)
+            {
+                conflict()
+            } else {
+                error.into()
+            }
         })?;
         let what = if done.created { "created" } else { "written" };
         show::either(common.output, &done, || format!("{what} at revision {}", done.revision))

@@ -173,6 +173,8 @@ impl From<Error> for Failure {
 pub(crate) enum Advice {
     PassCa,
     PassCertificate,
+    WriteHttp,
+    ClearFence,
     StartNode,
     StartCluster,
     PassToken,
@@ -187,6 +189,8 @@ impl Advice {
             Some(Self::PassCa)
         } else if failures.contains(&ConnectFailure::ClientCertificate) {
             Some(Self::PassCertificate)
+        } else if failures.contains(&ConnectFailure::ServerLacksTls) {
+            Some(Self::WriteHttp)
         } else if !failures.is_empty() && failures.iter().all(|it| *it == ConnectFailure::Refused) {
             // Without options, `mmapd` starts an empty node that has no TLS.
             let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
@@ -197,6 +201,8 @@ impl Advice {
             Some(Self::RunHealth)
         } else if error.is("forbidden") {
             Some(Self::RunWhoami)
+        } else if error.problem().is_some_and(crate::fence::has_rejected) {
+            crate::fence::inherited().map(|_| Self::ClearFence)
         } else {
             None
         }
@@ -207,6 +213,13 @@ impl Advice {
             Self::PassCa => "Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.",
             Self::PassCertificate => {
                 "Pass a certificate signed by the cluster's CA with --cert FILE and --key FILE."
+            }
+            Self::WriteHttp => {
+                "To connect without encryption, write the endpoint as http://HOST:PORT."
+            }
+            Self::ClearFence => {
+                "Writes below `lock run` need its lock. To write without it, set MMAPD_FENCE to the \
+                 empty string."
             }
             Self::StartNode => {
                 "If no node is running, `mmapd` starts one. \

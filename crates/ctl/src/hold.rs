@@ -256,7 +256,9 @@ impl Run {
     ) -> Result<u8, Failure> {
         let mut fence = self.name.clone();
         fence.push(format!(":{}", guard.lock().token));
-        let mut variables = vec![("MMAPD_FENCE", fence)];
+        let cluster = guard.fenced().cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        let mut variables =
+            vec![(super::fence::VARIABLE, fence), (super::fence::CLUSTER_VARIABLE, cluster.into())];
         variables.extend(self.once_per.as_ref().map(|it| ("MMAPD_PERIOD", (&it.name).into())));
         let limits = |it: Deadlines| Limits { terminate: it.shutdown, kill: it.expiry };
         let shutdown = Shutdown::new(limits(*deadlines), self.grace, self.ttl);

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::endpoints::parse_time;
-use super::keys::Fence;
+use super::fence::Fence;
 use super::{Common, Failure, show};
 use api::encoding::count_text;
 use api::show_duration;
@@ -41,7 +41,8 @@ pub struct Incr {
 
 impl Incr {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let mut increment = self.fence.client(common)?.increment(self.key.as_bytes(), self.by);
+        let mut increment =
+            self.fence.client(common).await?.increment(self.key.as_bytes(), self.by);
         if let Some(min) = self.min {
             increment = increment.min(min);
         }

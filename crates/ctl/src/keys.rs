@@ -2,22 +2,22 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
 use super::endpoints::parse_time;
+use super::fence::Fence;
 use super::lists::Ls;
 use super::past::{When, only};
 use super::prefix::KeyOrPrefix;
 use super::put_warnings::Written;
 use super::{Common, Failure, Output, advice, program, show};
 use api::show_duration;
-use client::{Client, Consistency};
+use client::Consistency;
 use files::shell_word;
 
 /// The consistency of a read.
@@ -40,32 +40,6 @@ impl From<Fresh> for Consistency {
             Fresh::Stale => Self::Stale,
         }
     }
-}
-
-/// The option for a fencing token.
-#[derive(Args, Debug)]
-pub(super) struct Fence {
-    /// Write only while this lock is held with this token, as printed by `mmapctl lock`.
-    #[arg(long, value_name = "LOCK:TOKEN", value_parser = OsStringValueParser::new().try_map(fence))]
-    fence: Option<(Vec<u8>, u64)>,
-}
-
-impl Fence {
-    pub(super) fn client(&self, common: &Common) -> Result<Client, Failure> {
-        let client = common.client()?;
-        Ok(match &self.fence {
-            Some((lock, token)) => client.fenced(lock, *token),
-            None => client,
-        })
-    }
-}
-
-fn fence(text: OsString) -> Result<(Vec<u8>, u64), String> {
-    let text = text.into_vec();
-    let colon = text.iter().rposition(|byte| *byte == b':').ok_or("LOCK:TOKEN is needed")?;
-    let (lock, token) = (&text[..colon], String::from_utf8_lossy(&text[colon + 1..]));
-    let token = token.parse().map_err(|_| format!("{token:?} is not a token"))?;
-    Ok((lock.to_owned(), token))
 }
 
 /// Read a key.
@@ -218,7 +192,7 @@ impl Put {
 
     /// Prints the revision.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let client = self.fence.client(common)?;
+        let client = self.fence.client(common).await?;
         let value = self.value()?;
         let mut put = client.put(self.key.as_bytes(), value.clone());
         if self.if_absent {
@@ -293,7 +267,8 @@ pub struct Touch {
 impl Touch {
     /// Prints the new time to live.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let done = common.client()?.touch(self.key.as_bytes(), self.ttl).await?;
+        let client = Fence::default().client(common).await?;
+        let done = client.touch(self.key.as_bytes(), self.ttl).await?;
         show::either(common.output, &done, || format!("time to live {}", show::duration(done.ttl)))
     }
 }

@@ -123,7 +123,7 @@ impl Lease {
 /// Acquire and release locks.
 #[derive(Subcommand, Debug)]
 pub enum Lock {
-    /// Run a command while holding a lock; MMAPD_FENCE holds the value for --fence.
+    /// Run a command while holding a lock; its writes with this program need the lock.
     Run(Run),
     /// Acquire a lock and print its fencing token; renew its lease to keep it.
     Acquire {

@@ -24,6 +24,7 @@ mod enrollment;
 mod events;
 mod exit;
 mod export;
+mod fence;
 mod folder;
 mod health;
 mod history;
@@ -35,6 +36,7 @@ mod keys;
 mod leases;
 mod lists;
 mod load;
+mod neighbours;
 mod notice;
 mod past;
 mod plan;
@@ -150,6 +152,9 @@ pub struct Common {
     /// The context's CA certificates, in PEM.
     #[arg(skip)]
     context_ca: String,
+    /// The endpoints before they got a scheme.
+    #[arg(skip)]
+    typed_endpoints: Vec<String>,
     /// The endpoints that the context has learned since the login.
     #[arg(skip)]
     learned: Vec<String>,
@@ -176,7 +181,7 @@ impl Common {
         }
         credentials::read_token_file(&mut self)?;
         credentials::read_token_command(&mut self);
-        variables::warn_about_ignored(&self);
+        variables::check_ignored(&self)?;
         contexts::apply(&mut self)?;
         if let Some(key) = &self.cert_key {
             show::warn_if_exposed(key);
@@ -186,12 +191,21 @@ impl Common {
             let why = "a token must be one line without control characters; copy it again";
             return Err(Failure::usage(format!("--token or MMAPD_TOKEN: {why}")));
         }
-        // A CA certificate implies https.
-        let scheme = if self.cacert.is_some() { "https" } else { "http" };
-        let mut endpoints = Vec::new();
-        for url in &self.endpoints {
-            endpoints.push(node_url(&plain(url)?, scheme));
-        }
+        self.typed_endpoints =
+            self.endpoints.iter().map(|it| plain(it)).collect::<Result<_, _>>()?;
+        self.expand_endpoints()?;
+        Ok(self)
+    }
+
+    /// Gives each `host:port` its scheme. A credential must not cross a network in clear text unless
+    /// the user has written `http://`.
+    pub(crate) fn expand_endpoints(&mut self) -> Result<(), Failure> {
+        let has_credential = credentials::is_given(self);
+        let expand = |text: &String| {
+            let is_exposed = has_credential && !api::is_loopback(text);
+            node_url(text, if is_exposed || self.cacert.is_some() { "https" } else { "http" })
+        };
+        let mut endpoints: Vec<_> = self.typed_endpoints.iter().map(expand).collect();
         // A list may end with a comma.
         endpoints.retain(|url| !url.is_empty());
         if endpoints.is_empty() {
@@ -199,7 +213,7 @@ impl Common {
             return Err(Failure::usage(format!("--endpoint or MMAPD_ENDPOINTS: {why}")));
         }
         self.endpoints = endpoints;
-        Ok(self)
+        Ok(())
     }
 
     /// Expands a user-supplied member URL with the endpoints' scheme, which all nodes of a cluster

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
-use super::keys::Fence;
+use super::fence::Fence;
 use super::revisions::Revisions;
 use super::{Common, Failure, Output, advice, show};
 use api::encoding::{encode, encode_key};
@@ -229,7 +229,7 @@ impl Plan {
         let (mut revisions, mut committed) = (Vec::new(), Ok(()));
         if !apply.dry_run {
             committed = self
-                .commit(&apply.fence.client(common)?, common.output, retry, &mut revisions)
+                .commit(&apply.fence.client(common).await?, common.output, retry, &mut revisions)
                 .await;
         } else if self.is_atomic && count(&self.steps) > TXN_CHANGES {
             show::aside(&format!(

@@ -8,6 +8,7 @@ use clap::Args;
 
 use super::archives::FromArchive;
 use super::keys::no_key;
+use super::neighbours::Matches;
 use super::past::{When, only};
 use super::plan::{Apply, Change, Plan, Totals, same_content_and_lifetime};
 use super::prefix::KeyOrPrefix;
@@ -58,7 +59,7 @@ impl Revert {
         if self.when.revision == Some(0) {
             return Err(Failure::usage("--revision must be at least 1"));
         }
-        let (client, key) = (self.apply.fence.client(common)?, self.target.name.as_bytes());
+        let (client, key) = (self.apply.fence.client(common).await?, self.target.name.as_bytes());
         show::warn_if_final_wildcard(key);
         if !self.target.is_prefix {
             return self.one_key(common, &client, reader, key).await;
@@ -69,6 +70,8 @@ impl Revert {
             ));
         }
         let (revision, differences) = self.differences(&client, reader, key).await?;
+        let changed = differences.iter().flat_map(|it| it.from.iter().chain(&it.to));
+        Matches::read(&client, key).await?.with(key, changed.map(|it| &*it.key)).check(key, "")?;
         let retry = format!("run the command again with --revision {revision}");
         plan(&client, differences, self.only_missing).await?.run(common, &self.apply, &retry).await
     }

@@ -122,6 +122,12 @@ pub(crate) fn is_for_people(output: Output) -> bool {
     output == Output::Table && io::stdout().is_terminal()
 }
 
+/// Whether values that nobody has asked for may be printed. CI systems keep their logs, and some
+/// provide a terminal.
+pub(crate) fn may_show_values(output: Output) -> bool {
+    is_for_people(output) && std::env::var_os("CI").is_none_or(|it| it.is_empty())
+}
+
 /// May the output contain colours? See <https://no-color.org>.
 pub fn colour() -> bool {
     let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());

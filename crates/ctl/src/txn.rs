@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 
 use super::endpoints::parse_time;
-use super::keys::Fence;
+use super::fence::Fence;
 use super::show;
 use super::{Common, Failure, Output, advice};
 use api::text::read_text;
@@ -26,7 +26,10 @@ Each line is a comparison or an operation, with shell quoting. Keywords are case
   get KEY | get-prefix PREFIX
   del KEY | del-prefix PREFIX
   lease TIME        creates the lease that `lease=new` in later lines uses
-  else              the operations after it run if a comparison fails";
+  else              the operations after it run if a comparison fails
+
+Without `else`, a comparison that fails ends the command with exit code 4. Values are compared as
+bytes, so `<` and `>` take a number only in quotes.";
 
 /// Run a transaction.
 #[derive(Args, Debug)]
@@ -34,7 +37,7 @@ Each line is a comparison or an operation, with shell quoting. Keywords are case
 pub struct Txn {
     /// Comparisons and operations; by default they are read from standard input.
     line: Vec<OsString>,
-    /// Exit with code 4 if a comparison fails.
+    /// Exit with code 4 if a comparison fails, also with `else`.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -44,7 +47,7 @@ pub struct Txn {
 impl Txn {
     /// Runs the transaction and prints the results.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let mut request = self.fence.client(common)?.txn();
+        let mut request = self.fence.client(common).await?.txn();
         let mut otherwise = false;
         for (number, line) in (1..).zip(self.lines()?) {
             let wrong = |why| Failure::usage(format!("line {number}, {}: {why}", begin(&line)));
@@ -54,7 +57,10 @@ impl Txn {
             let Some((verb, rest)) = words.split_first() else { continue };
             match verb.to_ascii_lowercase().as_slice() {
                 b"else" if !otherwise && rest.is_empty() => otherwise = true,
-                b"if" if !otherwise => request = request.when(compare(rest).map_err(wrong)?),
+                b"if" if !otherwise => {
+                    check_order(rest, &line).map_err(wrong)?;
+                    request = request.when(compare(rest).map_err(wrong)?);
+                }
                 verb => request = step(request, otherwise, op(verb, rest).map_err(wrong)?),
             }
         }
@@ -69,7 +75,7 @@ impl Txn {
                 show::line(&said(result))?;
             }
         }
-        if self.check && !done.succeeded {
+        if (self.check || !otherwise) && !done.succeeded {
             return Err(Failure::precondition("a comparison does not hold"));
         }
         // Fail only if nothing was written, so that a script that retries on failure does not write
@@ -110,6 +116,22 @@ fn begin(line: &[u8]) -> String {
 
 fn step(request: Request, otherwise: bool, op: Op) -> Request {
     if otherwise { request.or_else(op) } else { request.then(op) }
+}
+
+/// Rejects `if value KEY > 9`, which would be false for 10.
+fn check_order(words: &[&[u8]], line: &[u8]) -> Result<(), String> {
+    if let [what, _, b"<" | b">", right] = words
+        && what.eq_ignore_ascii_case(b"value")
+        && text(right).parse::<f64>().is_ok_and(f64::is_finite)
+        && !matches!(line.trim_ascii_end().last(), Some(b'"' | b'\''))
+    {
+        return Err(
+            "values are compared as bytes, so 10 is less than 9; bound a counter with `incr \
+                    KEY min=N max=N`, or quote the number to compare bytes"
+                .into(),
+        );
+    }
+    Ok(())
 }
 
 fn compare(words: &[&[u8]]) -> Result<Compare, String> {

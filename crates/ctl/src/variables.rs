@@ -1,7 +1,7 @@
-//! Warns about environment variables that look like ours, but are not read. The Python and TypeScript
+//! Finds environment variables that look like ours, but are not read. The Python and TypeScript
 //! clients have the same rules.
 
-use crate::{Common, show};
+use crate::{Common, Failure, show};
 
 const ENDPOINTS: &str = "MMAPD_ENDPOINTS";
 const SELECTORS: [&str; 2] = [ENDPOINTS, "MMAPD_CONTEXT"];
@@ -14,21 +14,24 @@ const CREDENTIALS: [&str; 6] = [
     "MMAPD_KEY",
 ];
 
-/// Never prints a value, which may contain a password.
-pub(super) fn warn_about_ignored(common: &Common) {
+/// Fails if the command would use another cluster than the one that such a variable names. Never prints
+/// a value, which may contain a password.
+pub(super) fn check_ignored(common: &Common) -> Result<(), Failure> {
     let has_cluster = !common.endpoints.is_empty() || common.context.is_some();
     for (name, _) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
         let name = show::text(name.as_encoded_bytes());
         let Some(intended) = intended(&name).filter(|it| *it != name) else { continue };
-        let (is_given, purpose) = if SELECTORS.contains(&intended) {
-            (has_cluster, "to select the cluster")
-        } else {
-            (std::env::var_os(intended).is_some(), "instead")
-        };
-        if !is_given {
-            show::aside(&format!("warning: {name} is ignored; set {intended} {purpose}"));
+        if !SELECTORS.contains(&intended) {
+            if std::env::var_os(intended).is_none() {
+                show::aside(&format!("warning: {name} is ignored; set {intended} instead"));
+            }
+        } else if !has_cluster {
+            return Err(Failure::usage(format!(
+                "{name} does not select the cluster; set {intended}, or unset {name}"
+            )));
         }
     }
+    Ok(())
 }
 
 /// Neither the server's variables nor those that Kubernetes injects have one of these names.

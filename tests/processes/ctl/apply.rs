@@ -9,6 +9,7 @@ use std::process::Stdio;
 use serde_json::json;
 
 use super::support::process::Cluster;
+use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, PRECONDITION, USAGE, text};
 use crate::archive::has;
 use crate::support::programs::isolated;
@@ -23,7 +24,22 @@ fn apply<'a>(dir: &'a Path, options: &[&'a str]) -> Vec<&'a str> {
     [&["apply", dir.to_str().expect("text"), "--prefix", "app"], options].concat()
 }
 
+/// Stores keys that a plan lists as skipped. They exceed a pipe's buffer, so that a command waits
+/// between reading and writing until its output is read.
+pub(super) fn lengthen_plans(cluster: &Cluster) {
+    let put = |nth| json!({"put": {"key": format!("app/padding/{nth:0200}"), "value": ""}});
+    let batch: String = (0..2000).map(|nth| put(nth).to_string() + "\n").collect();
+    let reply = cluster.nodes[0].client().ask("POST", "/v1/batch", &[], batch.as_bytes());
+    has(&reply.expect("a response").text(), r#""end":true"#);
+}
+
+/// What a person sees.
+fn diff(ctl: &Ctl, args: &[&str]) -> String {
+    on_terminal(ctl, &format!("'{}'", args.join("' '"))).replace("\r\n", "\n")
+}
+
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the options of Linux's `script`")]
 fn a_prefix_follows_a_directory_and_loses_keys_only_with_prune() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
@@ -43,7 +59,7 @@ fn a_prefix_follows_a_directory_and_loses_keys_only_with_prune() {
     ctl.says(&["put", "apple/pie", "x"]);
     let before = ctl.says(&["ls", "-o=json"]);
 
-    let dry = ctl.says(&apply(dir, &["--dry-run", "--prune"]));
+    let dry = diff(&ctl, &apply(dir, &["--dry-run", "--prune"]));
     has(&dry, "update app/db/main.conf\n  @@ -1,2 +1,2 @@\n   \\u{feff}a = 1\\r\n");
     has(&dry, "  -b = 2\\r\n  +b = 3\\r\n");
     has(&dry, "create app/logo\n  binary, 0B -> 2B\n");
@@ -132,8 +148,10 @@ fn a_concurrent_write_is_kept_and_a_large_plan_is_split() {
     let ctl = Ctl::of(&cluster);
     let temporary = tempfile::tempdir().expect("a directory");
     let dir = temporary.path();
-    // The diff exceeds a pipe's buffer, so the command waits between reading and writing.
-    write(dir, "a", "a line\n".repeat(50_000));
+    lengthen_plans(&cluster);
+    let apply =
+        |dir, options: &[&'static str]| apply(dir, &[options, &["--exclude=padding/"]].concat());
+    write(dir, "a", "a line");
     write(dir, "b", "from the file");
     ctl.says(&["put", "app/extra", "old"]);
     for key in ["app/b", "app/b", "app/extra"] {
@@ -154,7 +172,8 @@ fn a_concurrent_write_is_kept_and_a_large_plan_is_split() {
 }
 
 #[test]
-fn ignored_files_are_never_printed_and_excluded_keys_are_never_pruned() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the options of Linux's `script`")]
+fn ignored_files_are_skipped_and_excluded_keys_are_never_pruned() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
     let temporary = tempfile::tempdir().expect("a directory");
@@ -178,14 +197,24 @@ fn ignored_files_are_never_printed_and_excluded_keys_are_never_pruned() {
     fs::remove_file(dir.join("broken.env")).expect("a link");
 
     symlink(".env", dir.join("alias")).expect("a link");
-    has(&ctl.fails(&apply(dir, &exclude)).1, "alias: git ignores");
     has(&ctl.fails(&apply(&dir.join("cache"), &exclude)).1, "cache: git ignores");
     ctl.says(&["put", "app/old.env", "SECRET"]);
     let all = ctl.run(&apply(dir, &["--prune"]));
-    has(&text(&all.stderr), "git ignores: .env, alias, cache/a, local; pass --gitignore");
-    has(&text(&all.stdout), "+plain");
-    assert!(!text(&all.stdout).contains("SECRET"), "{all:?}");
+    has(&text(&all.stderr), "skipping what git ignores: .env, alias, cache, local");
+    has(&text(&all.stdout), "skip app/old.env (excluded)");
+    assert_eq!(ctl.says(&["ls", "app/.env", "-o=raw"]), "");
+    let included = ["--exclude=!.env", "--exclude=!alias", "--exclude=!cache", "--exclude=!local"];
+    write(dir, "app.toml", "changed");
+    let shown = diff(&ctl, &apply(dir, &included));
+    assert!(shown.contains("+changed") && !shown.contains("SECRET"), "{shown}");
     assert_eq!(ctl.says(&["get", "app/.env"]), "SECRET");
+    ctl.says(&apply(dir, &["--prune", "--check"]));
+    // A generated file must not go stale.
+    write(dir, "cache/a", "NEWER");
+    has(&ctl.fails(&apply(dir, &[])).1, "differ from their keys: cache/a; nothing was changed");
+    ctl.says(&apply(dir, &["--gitignore", "--check"]));
+    ctl.says(&["apply", dir.join("cache").to_str().expect("text"), "--prefix=app/cache"]);
+    assert_eq!(ctl.says(&["get", "app/cache/a"]), "NEWER");
 
     fs::remove_file(dir.join("alias")).expect("a link");
     for odd in ["app//absolute", "app/../up", "app/"] {
@@ -193,7 +222,7 @@ fn ignored_files_are_never_printed_and_excluded_keys_are_never_pruned() {
     }
     let pruned = ctl.says(&apply(dir, &exclude));
     has(&pruned, "skip app/docs/a (excluded)");
-    has(&pruned, "6 skipped; 0 created, 0 overwritten, 4 deleted");
+    has(&pruned, "7 skipped; 0 created, 0 overwritten, 4 deleted");
     assert_eq!(ctl.fails(&apply(dir, &["--exclude=[a"])).0, USAGE);
     has(&ctl.fails(&apply(dir, &["--exclude=*", "--prune"])).1, "has no files");
     write(repository, ".gitignore", b"# caf\xe9\n*.env\n");

@@ -97,7 +97,7 @@ fn apply_makes_a_prefix_match_a_file() {
     };
     assert_eq!(ctl.run(&apply(&["--check"])).status.code(), FAILURE);
     let said = ctl.says(&apply(&[]));
-    for part in ["update app/db/host", "  -before", "  +db2", "skip app/old (no setting"] {
+    for part in ["update app/db/host", "skip app/old (no setting"] {
         has(&said, part);
     }
     ctl.says(&apply(&["--prune", "--gitignore"]));

@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use serde_json::{Value as Json, json};
 
 use super::support::process::Cluster;
-use super::terminal::on_terminal;
+use super::terminal::{on_terminal, terminal_command};
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, text};
 use crate::archive::has;
 
@@ -166,44 +166,39 @@ fn concurrent_imports_of_different_keys_do_not_mix() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
     store(&ctl, "import", r#"{"a": 0, "b": 0}"#);
-    // The diff fills the pipe, which stops the import between its read and its write.
+    super::apply::lengthen_plans(&cluster);
     let path = cluster.nodes[0].dir.join("slow.json");
-    std::fs::write(&path, json!({"a": "x".repeat(2 << 20), "b": 0}).to_string()).unwrap();
+    std::fs::write(&path, json!({"a": 1, "b": 0}).to_string()).unwrap();
     let mut command = ctl.command(&["import", path.to_str().unwrap(), "--prefix=app"]);
     let mut slow = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     slow.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     store(&ctl, "import", r#"{"a": 0, "b": 1}"#);
     assert_eq!(slow.wait_with_output().unwrap().status.code(), PRECONDITION);
+    ctl.says(&["del", "--prefix", "app/padding/"]);
     assert_eq!(exported(&ctl), json!({"a": 0, "b": 1}));
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the options of Linux's `script`")]
-fn import_hides_secrets_outside_a_terminal() {
+fn values_are_shown_only_to_a_person() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
-    let stored = json!({
-        "DB_PASSWORD": "hunter1", "apiKey": "hunter1", "tls": {"private_key": "hunter\nhunter1\r@@ hunter"},
-        "secrets": {"stripe": {"live": "hunter1"}}, "db": {"host": "db1"}, "old-token": "hunter1", "users": [{"db": {"password": "hunter1"}}],
-        "env": [{"name": "API_TOKEN", "value": "hunter1"}], "ssh_passphrase": "hunter1",
-        "url": "postgres://app:hunter/@hunter1@db/app", "mirrors": ["http://a/", "redis://:hunter1@b"],
-        "jdbc": "jdbc:postgresql://db/app?user=app&password=hunter1", "git": "ssh://git@host:21/app",
-    });
-    store(&ctl, "import", stored.to_string());
-    let file = stored.to_string().replace('1', "2").replace("old-", "new-");
-    let printed = text(&feed(&ctl, "import --check --prune", &file).stdout);
-    has(&printed, "update app/DB_PASSWORD\n  @@ -1 +1 @@\n  -(hidden)\n  +(hidden)\n");
-    assert!(printed.contains("  -db1\n") && !printed.contains("hunter"), "{printed}");
-    has(&printed, "  +postgres://app:(hidden)@db/app\n");
-    has(&printed, "  +ssh://git@host:22/app\n");
-    has(&text(&feed(&ctl, "apply --typed --dry-run", &file).stdout), "-hunter1");
+    store(&ctl, "import", json!({"db": {"pass": "hunter1"}, "old": "hunter1"}).to_string());
     let path = cluster.nodes[0].dir.join("app.json");
-    std::fs::write(&path, file).unwrap();
-    for (prefix, is_shown) in [("app/api_keys/", false), ("token-service/", true)] {
-        let said = ctl.says(&["import", path.to_str().unwrap(), "--dry-run", "--prefix", prefix]);
-        assert_eq!(said.contains("+db2"), is_shown, "{said}");
+    std::fs::write(&path, json!({"db": {"pass": "hunter2"}, "new": "hunter2"}).to_string())
+        .unwrap();
+    for command in ["import", "apply"] {
+        let line = format!("{command} {} --prefix=app --prune --dry-run", path.display());
+        let mut in_ci = terminal_command(&ctl, &format!("mmapctl {line}"));
+        let in_ci = text(&in_ci.env("CI", "true").output().unwrap().stdout);
+        for printed in [ctl.says(&line.split(' ').collect::<Vec<_>>()), in_ci] {
+            for change in ["update app/db/pass", "create app/new", "delete app/old"] {
+                has(&printed, change);
+            }
+            assert!(!printed.contains("hunter"), "{printed}");
+        }
+        has(&on_terminal(&ctl, &line), "-hunter1");
     }
-    has(&on_terminal(&ctl, &format!("import {} --prefix=app", path.display())), "-hunter1");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Slips get a warning or a hint, while exit codes and piped output stay as they are.
+//! A slip that would change or expose something else is rejected, and others get a hint.
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -16,13 +16,16 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn an_ignored_variable_is_named_unless_the_cluster_was_selected() {
+fn an_ignored_variable_is_an_error_unless_the_cluster_was_selected() {
     let cluster = Cluster::start(1, "");
     let (ctl, home) = (Ctl::of(&cluster), tempfile::tempdir().unwrap());
-    let stderr = |line: &str, variables: &[(&str, &str)]| {
+    let run = |line: &str, variables: &[(&str, &str)]| {
         let mut command = isolated(MMAPCTL);
         command.args(words(line)).env("HOME", home.path()).envs(variables.iter().copied());
-        let done = command.output().unwrap();
+        command.output().unwrap()
+    };
+    let stderr = |line: &str, variables: &[(&str, &str)]| {
+        let done = run(line, variables);
         assert!(done.status.success(), "{line}: {}", text(&done.stderr));
         text(&done.stderr)
     };
@@ -36,9 +39,10 @@ fn an_ignored_variable_is_named_unless_the_cluster_was_selected() {
         ("MMPAD_ENDPOINTS", "MMAPD_ENDPOINTS"),
     ] {
         let slip = (name, "secret");
-        let warning = stderr("ls", &[slip, ("MMAPD_ENDPOINTS", " ")]);
-        assert!(warning.contains(&format!("{name} is ignored; set {intended}")), "{warning}");
-        assert!(warning.lines().count() == 1 && !warning.contains("secret"), "{warning}");
+        let done = run("del --all", &[slip, ("MMAPD_ENDPOINTS", " ")]);
+        let why = text(&done.stderr);
+        assert!(done.status.code() == USAGE && why.contains(intended), "{why}");
+        assert!(why.contains(name) && !why.contains("secret"), "{why}");
         assert_eq!(stderr("ls --context=production", &[slip]), "");
         assert_eq!(stderr("ls", &[slip, ("MMAPD_ENDPOINTS", url)]), "");
     }
@@ -170,5 +174,63 @@ fn with_a_tokens_file_both_errors_name_the_way_to_disable_authentication() {
             node.start();
         }
         wait("the node is open", || ctl.run(&["ls"]).status.success().then_some(()));
+    }
+}
+
+#[test]
+fn a_prefix_that_matches_its_folder_and_other_keys_changes_nothing() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let put = |key| ctl.json(&["put", key, "1"])["revision"].to_string();
+    let first = put("shop");
+    for other in ["shop-payments/a", "shops"] {
+        put("shop/a");
+        put(other);
+        let revert = format!("revert --prefix shop --revision {first}");
+        for line in ["del --prefix shop", "mv shop store --prefix", &revert] {
+            let (code, why) = ctl.fails(&words(line));
+            assert!(code == USAGE && why.contains("final slash"), "{line}: {why}");
+        }
+        assert!(ctl.says(&words("del --prefix shop/")).starts_with("1 removed"));
+        ctl.says(&["del", other]);
+    }
+    put("shop/a");
+    assert!(ctl.says(&words("del --prefix shop")).starts_with("2 removed"));
+    put("user1");
+    put("user2");
+    assert!(ctl.says(&words("del --prefix user")).starts_with("2 removed"));
+}
+
+#[test]
+fn a_number_is_not_compared_as_text_and_backups_need_a_whole_path() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    ctl.says(&["put", "n", "10"]);
+    for (args, remedy) in [
+        (&["txn", "if value n > 9"][..], "min=N"),
+        (&["txn", "IF VALUE n < -1.5 "], "min=N"),
+        (&["backups", "enable", "my-bucket/mmapd"], "s3://"),
+    ] {
+        let (code, why) = ctl.fails(args);
+        assert!(code == USAGE && why.contains(remedy), "{args:?}: {why}");
+    }
+    ctl.says(&["txn", "if value n < '9'", "if value n = 10", "if value n < a"]);
+}
+
+/// 0.0.0.0 reaches this machine, but is not a loopback address.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "connects to 0.0.0.0")]
+fn a_token_leaves_loopback_in_clear_text_only_with_http() {
+    let cluster = Cluster::start(1, "");
+    let port = cluster.nodes[0].addr.port();
+    let run = |host: &str, options: &[&str]| {
+        let ctl = Ctl { endpoints: vec![format!("{host}:{port}")] };
+        ctl.run(&[&["ls"], options].concat())
+    };
+    let failed = run("0.0.0.0", &["--token=secret"]);
+    let why = text(&failed.stderr);
+    assert!(why.contains("https://0.0.0.0") && why.contains("http://HOST:PORT"), "{why}");
+    for (host, token) in [("0.0.0.0", ""), ("http://0.0.0.0", "secret"), ("localhost", "secret")] {
+        assert!(run(host, &["--token", token]).status.success(), "{host}");
     }
 }

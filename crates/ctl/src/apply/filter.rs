@@ -7,20 +7,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use ignore::{IncrementalIgnore, WalkBuilder};
+use ignore::gitignore::{Gitignore, GitignoreBuilder, Glob};
+use ignore::{IncrementalIgnore, Match, WalkBuilder};
 
 use crate::{Failure, show};
 
 #[derive(Args, Debug)]
 #[group(skip)]
 pub(super) struct Exclusions {
-    /// Skip files and keys that match this .gitignore pattern; can be repeated.
+    /// Skip files and keys that match this .gitignore pattern; can be repeated. `!NAME` includes
+    /// a file that git ignores.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
-    /// Skip files and keys that match git's ignore rules.
+    /// Keep the keys of files that git ignores, even if they differ from those files.
     #[arg(long)]
-    gitignore: bool,
+    pub(super) gitignore: bool,
 }
 
 pub(super) struct Filter {
@@ -29,7 +30,10 @@ pub(super) struct Filter {
     git: IncrementalIgnore,
     /// The directory's path in the working tree.
     base: PathBuf,
-    excludes_ignored: bool,
+    /// `--gitignore` was given.
+    is_strict: bool,
+    /// False if git ignores the given path itself, which the user then wants whole.
+    skips_ignored: bool,
 }
 
 impl Filter {
@@ -58,31 +62,47 @@ impl Filter {
             patterns: patterns.build().map_err(invalid)?,
             git: git.build_matchers().pop().expect("one matcher for each root"),
             base: root.iter().skip(top.iter().count()).collect(),
-            excludes_ignored: options.gitignore,
+            is_strict: options.gitignore,
+            skips_ignored: true,
         })
     }
 
-    pub(super) fn excludes_ignored(&self) -> bool {
-        self.excludes_ignored
+    /// Checks the path that the user gave, and returns whether git ignores it.
+    pub(super) fn begin_at(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
+        let is_ignored = self.is_ignored(path, is_dir)?;
+        if is_ignored && self.is_strict {
+            return Err(io::Error::other("git ignores this path; omit --gitignore"));
+        }
+        self.skips_ignored = !is_ignored;
+        Ok(is_ignored)
     }
 
-    pub(super) fn is_excluded(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
-        Ok(self.matches_pattern(path, is_dir)
-            || (self.excludes_ignored && self.is_ignored(path, is_dir)?))
+    /// Whether the path is left out because of git's rules.
+    pub(super) fn skips(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
+        Ok(self.skips_ignored && !self.includes(path, is_dir) && self.is_ignored(path, is_dir)?)
+    }
+
+    /// Whether `--exclude '!NAME'` matches the path or one of its parents.
+    pub(super) fn includes(&self, path: &Path, is_dir: bool) -> bool {
+        self.matches(path, is_dir).any(|it| it.is_whitelist())
     }
 
     /// Whether `--exclude` matches the path or one of its parents.
     pub(super) fn matches_pattern(&self, path: &Path, is_dir: bool) -> bool {
-        let mut parents = path.ancestors().skip(1).filter(|it| it.file_name().is_some());
-        self.patterns.matched(path, is_dir).is_ignore()
-            || parents.any(|parent| self.patterns.matched(parent, true).is_ignore())
+        self.matches(path, is_dir).any(|it| it.is_ignore())
+    }
+
+    fn matches(&self, path: &Path, is_dir: bool) -> impl Iterator<Item = Match<&Glob>> {
+        let parents = path.ancestors().skip(1).filter(|it| it.file_name().is_some());
+        let of_parents = parents.map(|parent| self.patterns.matched(parent, true));
+        of_parents.chain([self.patterns.matched(path, is_dir)])
     }
 
     /// Whether git's rules match. An invalid rule is an error only with `--gitignore`.
     pub(super) fn is_ignored(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
         let path: PathBuf = self.base.iter().chain(path).collect();
         match self.git.matched_with_errors(path, is_dir) {
-            (_, Some(error)) if self.excludes_ignored => {
+            (_, Some(error)) if self.is_strict => {
                 Err(io::Error::other(show::text(error.to_string().as_bytes())))
             }
             (matched, _) => Ok(matched.is_ignore()),

@@ -28,8 +28,10 @@ const VOLUME_DATA: &str = "..data";
 pub(super) struct Source {
     /// The content of each file, by its path below the directory, or the settings of a single file.
     pub(super) files: BTreeMap<Vec<u8>, Wanted>,
-    /// The files that git ignores, or that are links to such files.
-    pub(super) ignored: BTreeSet<Vec<u8>>,
+    /// What was left out because git ignores it, or the target of its link.
+    pub(super) skipped: BTreeSet<Vec<u8>>,
+    /// The files that are stored although git ignores them, or the target of their link.
+    ignored: BTreeSet<Vec<u8>>,
     /// Whether the keys are the settings of one file. git's rules apply to that file, not to them.
     is_single_file: bool,
     filter: Filter,
@@ -43,13 +45,14 @@ impl Source {
         let root = dir.canonicalize().map_err(|error| failure(dir, &error))?;
         let mut source = Self {
             files: BTreeMap::new(),
+            skipped: BTreeSet::new(),
             ignored: BTreeSet::new(),
             is_single_file: false,
             filter: Filter::new(&root, exclusions)?,
             ancestors: vec![root.clone()],
             root,
         };
-        source.reject_ignored(Path::new(""), true).map_err(|error| failure(dir, &error))?;
+        source.filter.begin_at(Path::new(""), true).map_err(|error| failure(dir, &error))?;
         source.directory(dir, b"")?;
         Ok(source)
     }
@@ -65,6 +68,7 @@ impl Source {
         let root = real.as_deref().and_then(Path::parent).unwrap_or(Path::new("/"));
         let mut source = Self {
             files: settings,
+            skipped: BTreeSet::new(),
             ignored: BTreeSet::new(),
             is_single_file: true,
             filter: Filter::new(root, exclusions)?,
@@ -72,11 +76,10 @@ impl Source {
             ancestors: Vec::new(),
         };
         source.files.retain(|key, _| !source.filter.matches_pattern(as_path(key), false));
-        if let Some(name) = real.as_deref().and_then(Path::file_name) {
-            source.reject_ignored(Path::new(name), false).map_err(failed)?;
-            if source.filter.is_ignored(Path::new(name), false).map_err(failed)? {
-                source.ignored.insert(name.as_bytes().to_vec());
-            }
+        if let Some(name) = real.as_deref().and_then(Path::file_name)
+            && source.filter.begin_at(Path::new(name), false).map_err(failed)?
+        {
+            source.ignored.insert(name.as_bytes().to_vec());
         }
         Ok(source)
     }
@@ -86,8 +89,21 @@ impl Source {
         if self.is_single_file {
             return Ok(self.filter.matches_pattern(as_path(path), false));
         }
-        let is_excluded = self.filter.is_excluded(as_path(path), path.ends_with(b"/"));
-        is_excluded.map_err(|error| failure(as_path(path), &error))
+        let (name, is_dir) = (as_path(path), path.ends_with(b"/"));
+        let is_skipped =
+            name.ancestors().any(|it| self.skipped.contains(it.as_os_str().as_bytes()));
+        if is_skipped || self.filter.matches_pattern(name, is_dir) {
+            return Ok(true);
+        }
+        self.filter.skips(name, is_dir).map_err(|error| failure(name, &error))
+    }
+
+    /// Whether an excluded key has a file with other content, which only git's rules have left out.
+    pub(super) fn is_stale(&self, path: &[u8], value: &[u8]) -> bool {
+        let read = || content(&self.resolve(&self.root.join(as_path(path)))?);
+        !self.is_single_file
+            && !self.filter.matches_pattern(as_path(path), false)
+            && read().is_ok_and(|content| content != value)
     }
 
     /// Whether a key's values must not be printed, even if its file is gone.
@@ -111,12 +127,21 @@ impl Source {
             let key = [prefix, name.as_bytes()].concat();
             let failed = |error| failure(&path, &error);
             let is_dir = path.is_dir();
-            if self.filter.is_excluded(as_path(&key), is_dir).map_err(failed)? {
+            if self.filter.matches_pattern(as_path(&key), is_dir) {
+                continue;
+            }
+            if self.filter.skips(as_path(&key), is_dir).map_err(failed)? {
+                self.skipped.insert(key);
                 continue;
             }
             let real = self.resolve(&path).map_err(failed)?;
             let target = real.strip_prefix(&self.root).unwrap_or(&real);
-            self.reject_ignored(target, is_dir).map_err(failed)?;
+            if !self.filter.includes(as_path(&key), is_dir)
+                && self.filter.skips(target, is_dir).map_err(failed)?
+            {
+                self.skipped.insert(key);
+                continue;
+            }
             if is_dir {
                 self.ancestors.push(real);
                 self.directory(&path, &[&key[..], b"/"].concat())?;
@@ -134,16 +159,6 @@ impl Source {
             return Err(failure(
                 dir,
                 &io::Error::other("the volume was updated while it was read"),
-            ));
-        }
-        Ok(())
-    }
-
-    /// With `--gitignore`, neither the directory itself nor a link's target may be ignored.
-    fn reject_ignored(&mut self, target: &Path, is_dir: bool) -> io::Result<()> {
-        if self.filter.excludes_ignored() && self.filter.is_ignored(target, is_dir)? {
-            return Err(io::Error::other(
-                "git ignores what this path leads to; use --exclude, or omit --gitignore",
             ));
         }
         Ok(())

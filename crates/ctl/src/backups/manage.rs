@@ -44,8 +44,11 @@ impl Enable {
         {
             return Err(Failure::usage("the URL or a key is empty"));
         }
-        if !self.url.contains("://") && std::path::Path::new(&self.url).is_relative() {
-            show::aside("warning: each node resolves a relative path in its own working directory");
+        if !self.url.contains("://") && std::path::Path::new(self.url.trim()).is_relative() {
+            return Err(Failure::usage(
+                "a relative path would lead into each node's working directory; give a URL such as \
+                 s3://BUCKET/PREFIX, or the absolute path of a shared directory",
+            ));
         }
         let has_keys = self.no_encryption || !self.encrypt_to.is_empty();
         let client = common.client()?;

@@ -216,7 +216,9 @@ impl Loader<'_> {
                         continue;
                     }
                     // Another client has just written the key.
-                    Some(Done::Refused(problem)) if problem.code == "precondition-failed" => {}
+                    Some(Done::Refused(problem))
+                        if problem.code == "precondition-failed"
+                            && !crate::fence::has_rejected(&problem) => {}
                     Some(Done::Refused(problem)) => {
                         pending.was_sent |= problem.outcome == Outcome::Unknown;
                         let error = Error::Refused(problem);

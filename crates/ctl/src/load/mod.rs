@@ -65,7 +65,7 @@ pub struct Load {
 impl Load {
     /// Loads the file and prints a summary.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let client = common.client()?;
+        let client = crate::fence::Fence::default().client(common).await?;
         let file = block_in_place(|| self.open()).map_err(|it| it.more("nothing was written"))?;
         if let Some(guessed) = file.summary.guessed {
             show::aside(ShapeArgs::explain(guessed));

@@ -74,7 +74,7 @@ impl Undo {
         reader: &dyn ArchiveReader,
         listed: &Revisions,
     ) -> Result<(), Failure> {
-        let client = self.apply.fence.client(common)?;
+        let client = self.apply.fence.client(common).await?;
         let prefixes = self.prefixes(&client).await?;
         let needed = format!(
             "cannot compare revision {} with revision {}",

@@ -1,0 +1,69 @@
+//! Makes writes depend on a lock: by `--fence`, or by the variables that `lock run` sets.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
+use super::{Common, Failure};
+use client::{Client, ClusterId, Problem};
+
+pub(super) const VARIABLE: &str = "MMAPD_FENCE";
+/// The ID of the cluster that has the lock of [`VARIABLE`].
+pub(super) const CLUSTER_VARIABLE: &str = "MMAPD_FENCE_CLUSTER";
+
+/// The option for a fencing token.
+#[derive(Args, Debug, Default)]
+pub(super) struct Fence {
+    /// Write only while this lock is held with this token, as printed by `mmapctl lock` [default:
+    /// MMAPD_FENCE, which `lock run` sets].
+    #[arg(long, value_name = "LOCK:TOKEN", value_parser = OsStringValueParser::new().try_map(parse))]
+    fence: Option<(Vec<u8>, u64)>,
+}
+
+impl Fence {
+    /// A client for writes to keys.
+    pub(super) async fn client(&self, common: &Common) -> Result<Client, Failure> {
+        let client = common.client()?;
+        if let Some((lock, token)) = &self.fence {
+            return Ok(client.fenced(lock, *token));
+        }
+        let Some(text) = inherited() else { return Ok(client) };
+        let (lock, token) =
+            parse(text).map_err(|why| Failure::usage(format!("{VARIABLE}: {why}")))?;
+        Ok(if applies(&client, &lock).await? { client.fenced(lock, token) } else { client })
+    }
+}
+
+/// The value of [`VARIABLE`], unless it is empty.
+pub(super) fn inherited() -> Option<OsString> {
+    std::env::var_os(VARIABLE).filter(|it| !it.is_empty())
+}
+
+/// Whether a write failed because of its fence, and not because of its own conditions.
+pub(super) fn has_rejected(problem: &Problem) -> bool {
+    problem.status == 412 && problem.detail.contains("the lock is")
+}
+
+/// A job may also write to another cluster, or with a token that may not use its lock. The fence
+/// would reject all of those writes.
+async fn applies(client: &Client, lock: &[u8]) -> Result<bool, Failure> {
+    match client.lock_info(lock).await {
+        Err(error) if error.is("forbidden") => return Ok(false),
+        read => read.map_err(Failure::of_read)?,
+    };
+    let of_lock = std::env::var(CLUSTER_VARIABLE).ok().and_then(|id| id.parse::<ClusterId>().ok());
+    Ok(client
+        .cluster_id()
+        .zip(of_lock)
+        .is_none_or(|(current, of_lock)| current.continues(&of_lock)))
+}
+
+fn parse(text: OsString) -> Result<(Vec<u8>, u64), String> {
+    let text = text.into_vec();
+    let colon = text.iter().rposition(|byte| *byte == b':').ok_or("LOCK:TOKEN is needed")?;
+    let (lock, token) = (&text[..colon], String::from_utf8_lossy(&text[colon + 1..]));
+    let token = token.parse().map_err(|_| format!("{token:?} is not a token"))?;
+    Ok((lock.to_owned(), token))
+}
