@@ -263,6 +263,7 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
     if args.print_config {
         return print(&loaded.print());
     }
+    loaded.check_safe()?;
     print_warnings(&preflight::check_without_starting(&loaded.config)?);
     let (_, memory_warnings) = memory::limit(&loaded);
     print_warnings(&memory_warnings);

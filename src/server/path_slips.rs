@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use files::shell_word;
-use replica::node::offline::{PairedDb, paired_db};
+use replica::node::offline::paired_db;
 use replica::node::{Marker, peek};
 use settings::Config;
 use store::StoreError;
@@ -53,22 +53,17 @@ fn is_level(path: &Path) -> bool {
     text.split(',').all(|part| LEVELS.contains(&part.rsplit('=').next().unwrap_or_default()))
 }
 
-/// Rejects a new database for the log of another store. Members only get a warning, because they rebuild
-/// their database after a disk is replaced. So does an existing database, which is usually a copy.
-pub(super) fn check_shared_log(config: &Config) -> Result<Option<String>, Fatal> {
-    let Some(PairedDb { path, has_peers }) = paired_db(&peek(config)) else { return Ok(None) };
+/// Rejects a copy or a new database for the log of another database that still exists.
+pub(super) fn check_shared_log(config: &Config) -> Result<(), Fatal> {
+    let Some(path) = paired_db(&peek(config)) else { return Ok(()) };
     let settings::Storage { db, log, .. } = &config.storage;
     let message = format!(
-        "the log in {} belongs to the database {}, and changes made through {} reach both. For a \
+        "the log in {} belongs to the database {}, and changes made through {} would reach both. For a \
          separate store, also pass --log with a new directory. To move the database, stop its node \
          and move the file, with the files beside it whose names begin like it",
         log.display(),
         path.display(),
         db.display()
     );
-    if has_peers || config.members().len() > 1 || db.exists() {
-        Ok(Some(message))
-    } else {
-        Err(Fatal { exit: Exit::Config, message })
-    }
+    Err(Fatal { exit: Exit::Config, message })
 }

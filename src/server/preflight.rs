@@ -75,7 +75,7 @@ pub(crate) fn check_without_starting(config: &Config) -> Result<Vec<String>, Fat
     let mut found = check(config)?;
     check_data(config)?;
     found.extend(old_data::warning(config));
-    found.extend(check_shared_log(config)?);
+    check_shared_log(config)?;
     // A running node logs this when it opens the archive, whose URL the cluster may store.
     let destination = Destination::new(&config.backup.url, &config.backup).ok();
     found.extend(destination.and_then(|it| it.proxy_warning()));

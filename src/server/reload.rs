@@ -173,6 +173,7 @@ fn load_again(
 ) -> Result<Loaded, Fatal> {
     let loaded = load(sources)?;
     super::managed::integrity::verify(&loaded.config)?;
+    loaded.check_safe()?;
     loaded.may_replace(config, credentials)?;
     warn_of_settings(&loaded.warnings);
     Ok(loaded)

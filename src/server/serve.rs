@@ -62,6 +62,7 @@ enum Stop {
 
 /// Runs a node until a signal stops it.
 pub(crate) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
+    loaded.check_safe()?;
     let origins = loaded.cluster_origins();
     let (mut config, memory_warnings) = super::memory::limit(&loaded);
     let Loaded { config: as_loaded, credentials, admin_secrets, warnings, .. } = loaded;

@@ -70,14 +70,10 @@ impl<'a> Starter<'a> {
         nodes: &Handle,
     ) -> Result<Option<Started>, Fatal> {
         let paths = peek(self.config);
-        match check_shared_log(self.config) {
-            Ok(None) => {}
-            Ok(Some(warning)) => tracing::warn!("{warning}"),
-            Err(slip) => {
-                // A store that is in use has its own exit code.
-                let _lock = LinuxDisk::new(None).lock_parent(&paths.log().join("LOCK"))?;
-                return Err(slip);
-            }
+        if let Err(slip) = check_shared_log(self.config) {
+            // A store that is in use has its own exit code.
+            let _lock = LinuxDisk::new(None).lock_parent(&paths.log().join("LOCK"))?;
+            return Err(slip);
         }
         // Locking would create the directories that the operator is about to put in place.
         if let Ok(action @ StartupAction::Data(_)) = startup_action(&paths, self.config) {

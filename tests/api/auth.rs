@@ -416,14 +416,26 @@ fn a_node_without_tokens_is_reached_by_its_own_names_alone() {
 }
 
 #[test]
-fn an_open_node_accepts_any_name_and_says_so() {
+fn an_open_node_accepts_a_public_name_only_from_programs() {
     let mut cluster = Cluster::new(1, "[auth]\nopen = true\n");
+    cluster.nodes[0].env.push(("MMAPD_HTTP__ORIGINS".into(), "https://app.example".into()));
     cluster.start_all();
     let node = &cluster.nodes[0];
     let of =
         |host: &str| ask_with(node.addr, "GET", "/v1/keys", &format!("Host: {host}\r\n")).status;
     assert_eq!(of("kv.example"), 200);
-    assert!(node.log_tail().contains("set http.hosts"), "{}", node.log_tail());
+    for (host, header, status) in [
+        ("evil.example", "User-Agent: Mozilla/5.0 (X11) Firefox/140.0", 421),
+        ("evil.example", "Origin: http://evil.example", 421),
+        ("kv.example", "Origin: https://app.example", 200),
+        ("kv.example", "User-Agent: Mozilla/5.0 (Windows NT 10.0) PowerShell/7.5.0", 200),
+        ("mmapd:3001", "User-Agent: Mozilla/5.0", 200),
+        ("mmapd.default.svc", "User-Agent: Mozilla/5.0", 200),
+    ] {
+        let reply =
+            ask_with(node.addr, "GET", "/v1/keys", &format!("Host: {host}\r\n{header}\r\n"));
+        assert_eq!(reply.status, status, "{host}, {header}");
+    }
     node.tune("[http]\nhosts = \"kv.example\"\n");
     node.signal(Signal::HUP);
     wait("others are refused", || (of("evil.example") == 421).then_some(()));

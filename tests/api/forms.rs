@@ -400,7 +400,7 @@ fn certificates_tokens_and_secrets_are_read_in_all_forms_of_text() {
         ("auth.peer_secret", secrets),
     ];
     let settings: String = texts.iter().map(|(name, _)| format!("{name} = \"{name}\"\n")).collect();
-    fs::write(dir.join("a.toml"), settings).unwrap();
+    fs::write(dir.join("a.toml"), settings + "tls.names = \"node, node 1\"\n").unwrap();
     let check = || output(dir, &["--config", "a.toml", "--check-config"], &[]);
     for form in 0..file_forms("").len() {
         for (name, text) in &texts {

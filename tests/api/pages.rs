@@ -219,7 +219,7 @@ fn a_certificate_identifies_no_page_of_another_origin() {
     let mut cluster = Cluster::new(1, ORIGINS);
     let node = &mut cluster.nodes[0];
     tls::secure(node, &authority);
-    node.tune("names = \"node 1\"\n[auth]\ntokens = \"tokens.toml\"\n");
+    node.tune("[auth]\ntokens = \"tokens.toml\"\n");
     let tokens = format!("{ROLE}[[certificates]]\nname = \"ann\"\nroles = [\"app\"]\n");
     fs::write(node.dir.join("tokens.toml"), tokens).expect("a file");
     node.spawn();

@@ -43,9 +43,7 @@ fn a_second_database_does_not_get_the_log_of_the_first() {
     assert!(!run_with(dir, &separate).contains(SHARED));
 
     fs::copy(dir.join("data/db.mmapd"), dir.join("copy.db")).unwrap();
-    let copy = [("MMAPD_STORAGE__DB", "copy.db")];
-    assert!(run_with(dir, &copy).contains(SHARED));
-    assert!(!run_with(dir, &copy).contains(SHARED));
+    expect(&output(dir, &["--port=0", "--db=copy.db"], &[]), 78, &[], &[SHARED]);
 }
 
 #[test]
@@ -135,4 +133,51 @@ fn a_command_of_the_other_program_gets_its_name() {
         let (code, said) = code_and_text(command.args(args.split(' ')));
         assert!(code == Some(2) && said.contains(tip), "{line}: {said}");
     }
+}
+
+#[test]
+fn a_variable_that_would_leave_data_elsewhere_or_unprotected_stops_the_start() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    for name in ["MMAPD_DB", "MMAPD_CONFIG", "MMAPD_TOKENS", "MMAPD_ENCRYPT_TO"] {
+        for mode in ["--port=0", "--check-config"] {
+            expect(&output(dir, &[mode], &[(name, "x")]), 78, &[], &[name, "remove it"]);
+        }
+        expect(&output(dir, &["--check-config"], &[(name, "")]), 0, &[], &[]);
+    }
+    assert_eq!(names(dir), [""; 0]);
+    fs::write(dir.join("node.toml"), "").unwrap();
+    let given = ["--check-config", "--config=node.toml", "--db=x"];
+    let harmless = ["MMAPD_DB", "MMAPD_CONFIG", "MMAPD_VERSION", "MMAPD_URL"].map(|it| (it, "x"));
+    expect(&output(dir, &given, &harmless), 0, &["is valid"], &[]);
+    run_with(dir, &[]);
+    expect(&output(dir, &["export"], &[("MMAPD_DB", "x")]), 0, &["{}"], &[]);
+}
+
+#[test]
+fn an_export_needs_the_log() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    run_with(dir, &[]);
+    let paths = ["--db=data/db.mmapd", "--log=none"];
+    let said = output(dir, &[&["export"][..], &paths].concat(), &[]);
+    expect(&said, 1, &[], &["has no log", "nothing was exported"]);
+    assert_eq!(said.stdout, b"");
+    expect(&output(dir, &[&["dump", "--db-only"][..], &paths].concat(), &[]), 0, &[], &[]);
+}
+
+#[test]
+fn a_keys_envelope_does_not_replace_its_document() {
+    let cluster = crate::support::process::Cluster::start(1, "");
+    let mut client = cluster.nodes[0].client();
+    let json = [("Content-Type", "application/json")];
+    client.ask("PUT", "/v1/keys/users/1", &json, br#"{"name":"a"}"#).unwrap();
+    let accept = [("Accept", "application/json, text/plain, */*")];
+    let mut envelope = client.ask("GET", "/v1/keys/users/1", &accept, b"").unwrap().json();
+    envelope["theme"] = "dark".into();
+    let body = envelope.to_string();
+    let reply = client.ask("PUT", "/v1/keys/users/1", &json, body.as_bytes()).unwrap();
+    assert!(reply.status == 400 && reply.text().contains("?raw=true"), "{}", reply.text());
+    assert_eq!(client.read("users/1").unwrap().text(), r#"{"name":"a"}"#);
+    assert_eq!(client.ask("PUT", "/v1/keys/audit/1", &json, body.as_bytes()).unwrap().status, 201);
 }

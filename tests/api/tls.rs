@@ -101,13 +101,16 @@ pub(crate) fn write(dir: &Path, (cert, key): &(String, String), ca: Option<&str>
     }
 }
 
+/// The names in the nodes' certificates.
+const NAMES: &str = "names = \"node, a node, node 1, node 2, node 3, node 4, tomorrow\"\n";
+
 /// Lets a node speak TLS, and know the others by their certificates.
 pub(crate) fn secure(node: &Node, authority: &Authority) {
     write(&node.dir, &authority.sign(&format!("node {}", node.id)), Some(&authority.pem()));
     let file = node.dir.join("node.toml");
     let text = fs::read_to_string(&file).expect("a file").replace("http://", "https://");
     let tls = "\n[tls]\ncert = \"cert.pem\"\nkey = \"key.pem\"\nca = \"ca.pem\"\n";
-    fs::write(&file, text + tls).expect("a file");
+    fs::write(&file, text + tls + NAMES).expect("a file");
 }
 
 pub(crate) fn runtime() -> Runtime {
@@ -183,8 +186,6 @@ fn nodes_know_each_other_by_their_certificates() {
     });
 
     let addr = cluster.nodes[0].addr;
-    let log = cluster.nodes[0].log_tail();
-    assert!(log.contains("set tls.names"), "every certificate is that of a node: {log}");
     let status = runtime.block_on(async { client.status().await }).expect("it answers");
     let vote =
         "POST /v1/raft/vote HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\n\0\0\0\0";
@@ -249,6 +250,7 @@ fn only_certificates_with_the_names_of_nodes_are_nodes() {
             id => authority.sign(&format!("node {id}")),
         };
         write(&node.dir, &pair, None);
+        edit(node, NAMES, "");
         node.tune("names = \"node 1, node 2, nodes.example\"\n[auth]\ntokens = \"tokens.toml\"\n");
         let tokens = "[[roles]]\nname = \"app\"\n\
             rights = [{ verbs = [\"read\", \"write\"], prefix = \"app/\" }]\n\
@@ -288,7 +290,6 @@ fn only_certificates_with_the_names_of_nodes_are_nodes() {
     ] {
         assert_eq!(status(node, pair, method, target).as_deref(), Some(want), "{method} {target}");
     }
-    assert!(!node.log_tail().contains("set tls.names"), "{}", node.log_tail());
     // A node that the others would not know does not start, and a reload changes nothing.
     write(&node.dir, &authority.sign("node 4"), None);
     node.signal(Signal::HUP);
@@ -473,7 +474,9 @@ fn a_cluster_moves_to_https_in_two_rounds_under_writes() {
             write(&node.dir, &authority.sign("a node"), Some(&authority.pem()));
             let (own, tls) = (format!("//{}", node.addr), "[tls]\ncert = \"cert.pem\"\n");
             edit(node, &format!("http:{own}"), &format!("https:{own}"));
-            node.tune(&format!("{tls}key = \"key.pem\"\nca = \"ca.pem\"\nalso_plain = true\n"));
+            node.tune(&format!(
+                "{tls}key = \"key.pem\"\nca = \"ca.pem\"\nalso_plain = true\n{NAMES}"
+            ));
             node.start();
             for node in &cluster.nodes {
                 let one = plain(std::slice::from_ref(node));
@@ -564,6 +567,7 @@ fn files_that_do_not_fit_are_refused_at_the_start() {
         (&with("theirs", "ca = \"ca.pem\"\n"), "is not accepted by tls.ca"),
         (&with("over", "ca = \"ca.pem\"\n"), "is not accepted by tls.ca"),
         (&with("over", ""), "is not accepted"),
+        (&format!("{pair}ca = \"ca.pem\"\n"), "tls.names: without it, every certificate"),
         (&format!("{pair}[node]\nadvertise = \"http://127.0.0.1:3001\"\n"), "https://"),
         (
             &format!(
@@ -579,7 +583,7 @@ fn files_that_do_not_fit_are_refused_at_the_start() {
     }
     assert_eq!(check(pair).0, Some(0));
     assert_eq!(check(&with("lone", "")).0, Some(0), "clients know its authority");
-    assert_eq!(check(&format!("{pair}ca = \"ca.pem\"\n")).0, Some(0));
+    assert_eq!(check(&format!("{pair}ca = \"ca.pem\"\n{NAMES}")).0, Some(0));
 }
 
 /// A connection over TLS, and the beginning of a request.

@@ -19,7 +19,7 @@ openssl req -new $key:P-256 -subj /CN=v1 -keyout v1.key -out v1.csr
 # From OpenSSL 3.2 on, version 1 needs a flag.
 openssl req -x509v1 -config /dev/null -in v1.csr -CA ca.pem -CAkey ca.key -out v1.pem ||
     openssl x509 -req -in v1.csr -CA ca.pem -CAkey ca.key -out v1.pem
-printf '[tls]\ncert="server.pem"\nkey="server.key"\nca="ca.pem"\nrequire_client_cert=true' >node.toml
+printf '[tls]\ncert="server.pem"\nkey="server.key"\nca="ca.pem"\nnames="server"\nrequire_client_cert=true' >node.toml
 "#;
 
 /// Runs a shell command, and checks whether it succeeds and what it prints.

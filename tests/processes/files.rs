@@ -60,15 +60,18 @@ fn a_database_that_is_overwritten_beside_its_own_log_is_rebuilt() {
 }
 
 #[test]
-fn a_member_with_a_new_database_beside_its_old_one_only_warns() {
+fn a_member_with_a_new_database_beside_its_old_one_does_not_start() {
     let mut cluster = Cluster::start(3, "");
     cluster.nodes[0].client().put("color", "blue").expect("a response");
     let node = &mut cluster.nodes[2];
     node.stop();
     node.args.extend(["--db".into(), "new.db".into()]);
+    node.spawn();
+    assert_eq!(node.exit_code(), Some(78));
+    assert!(node.log_tail().contains("belongs to the database"), "{}", node.log_tail());
+    fs::remove_file(node.dir.join("db.mmapd")).expect("a file");
     node.start();
     assert_eq!(node.client().read("color").expect("a response").text(), "blue");
-    assert!(node.log_tail().contains("belongs to the database"), "{}", node.log_tail());
 }
 
 #[test]

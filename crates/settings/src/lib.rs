@@ -17,6 +17,7 @@ mod changes;
 mod check;
 pub mod cluster;
 pub mod etcd;
+mod hazards;
 pub mod includes;
 mod listeners;
 mod load;
@@ -787,8 +788,7 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// PEM file with the certificate's private key.
     pub key: PathBuf,
-    /// PEM file with the nodes' CA. Without `tls.names`, anyone with a certificate from it is
-    /// trusted as a member.
+    /// PEM file with the nodes' CA. It needs `tls.names`.
     pub ca: PathBuf,
     /// Comma-separated certificate names that [identify nodes](own-ca.md#peer-authentication).
     #[serde(deserialize_with = "spelling::list")]

@@ -82,6 +82,8 @@ pub struct Loaded {
     pub admin_secrets: AdminSecrets,
     /// What the operator should correct, although the settings can be used.
     pub warnings: Vec<String>,
+    /// See [`Loaded::check_safe`].
+    hazard: Option<String>,
     origins: BTreeMap<String, String>,
 }
 
@@ -138,6 +140,7 @@ fn load_once(
     complete(&mut config);
     let mut loaded = Loaded { warnings, origins, ..Loaded::unchecked(config) };
     check_paths(&loaded)?;
+    loaded.hazard = super::hazards::find(&loaded, sources);
     let Settled { warnings, wrong } = settle(&mut loaded.config);
     loaded.warnings.extend(warnings);
     if let Some((key, why)) = wrong {
@@ -359,8 +362,18 @@ impl Loaded {
             credentials: Credentials::default(),
             admin_secrets: AdminSecrets::default(),
             warnings: Vec::new(),
+            hazard: None,
             origins: BTreeMap::new(),
         }
+    }
+
+    /// Rejects settings with which a node would lose or expose data. Offline tools accept them, so
+    /// that the data of such a node can still be saved.
+    ///
+    /// # Errors
+    /// The mistake, as a message for the operator.
+    pub fn check_safe(&self) -> Result<(), ConfigError> {
+        self.hazard.clone().map_or(Ok(()), |why| Err(ConfigError(why)))
     }
 
     /// Checks that a running process with the settings `running` can switch to these.
@@ -674,7 +687,7 @@ fn is_of_others(name: &str, text: &str) -> bool {
         ["PEERS", "ENDPOINTS", "TOKEN", "CACERT", "CERT", "KEY", "CONTEXT", "FENCE", "COMMIT"]
             .contains(&name);
     known
-        || matches!(name, "JOIN_TOKEN" | "TOKEN_FILE" | "TOKEN_COMMAND")
+        || matches!(name, "FENCE_CLUSTER" | "JOIN_TOKEN" | "TOKEN_FILE" | "TOKEN_COMMAND")
         || is_address
         || is_of_service
 }

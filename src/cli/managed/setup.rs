@@ -385,7 +385,9 @@ fn load_alone(files: Vec<PathBuf>) -> Result<Loaded, Fatal> {
         Flag::key("--listen", "node.listen", "127.0.0.1:0"),
         Flag::key("init", "auth.required", "true"),
     ];
-    Ok(load(&Sources { files, env: environment(), flags })?)
+    let loaded = load(&Sources { files, env: environment(), flags })?;
+    loaded.check_safe()?;
+    Ok(loaded)
 }
 
 /// Whether a path is a pipe, or names a file descriptor of this process.

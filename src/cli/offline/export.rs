@@ -39,6 +39,11 @@ enum Encoding {
 
 pub(crate) fn export(args: &ExportArgs) -> Result<Exit, Fatal> {
     let (config, files) = args.paths.open()?;
+    if !files.has_log()? {
+        return Err(Fatal::failure(
+            "nothing was exported without the log; `mmapd dump --db-only` prints the last checkpoint",
+        ));
+    }
     let newest = files.newest(&node_ids(&config.members()), config.storage.map_max)?;
     let Some(path) = &args.output else {
         let mut out = stdout();

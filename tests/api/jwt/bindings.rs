@@ -165,20 +165,26 @@ fn an_author_is_shown_with_the_binding_and_is_bounded() {
 }
 
 #[test]
-fn an_overridden_owner_and_a_missing_tenant_cause_warnings() {
+fn a_binding_without_a_tenant_is_rejected_and_a_stored_one_matches_nobody() {
+    const GITHUB: &str = "https://token.actions.githubusercontent.com";
     let server = Server::start(Config::default());
     let admin = with_binding(&server);
-    let warnings =
-        |claims| admin.ok("PUT /v1/auth/bindings/a", requiring(claims))["warnings"].take();
     let health = || admin.send("GET /v1/cluster/health", &Value::Null).1.to_string();
+    let broad = || requiring(json!({"/environment": "production"}));
+    let warnings = admin.ok("PUT /v1/auth/bindings/a", broad())["warnings"].to_string();
+    assert!(warnings.contains("older binding") && warnings.contains("shares leases"), "{warnings}");
     // The keys are fixed, so nothing is fetched.
-    let (line, github) = issuer_with("iss", "https://token.actions.githubusercontent.com");
+    let (line, github) = issuer_with("iss", GITHUB);
     admin.ok(line, github);
-    let both = warnings(json!({"/environment": "production"})).to_string();
-    assert!(both.contains("/repository_id") && both.contains("older binding"), "{both}");
-    assert!(both.contains("shares leases and quotas"), "{both}");
     assert!(health().contains("binding-too-broad"));
-    assert_eq!(warnings(json!({"/sub": "other"})), Value::Null);
+    let job = token(json!({"iss": GITHUB, "sub": "other", "environment": "production"}));
+    let status = || Caller(admin.0, job.clone()).status("GET /v1/whoami");
+    assert_eq!(status(), 401);
+    let (code, problem) = admin.send("PUT /v1/auth/bindings/b", &broad());
+    assert!(code == 400 && problem.to_string().contains("/repository_id"), "{problem}");
+    admin.ok("PUT /v1/auth/bindings/b", requiring(json!({"/sub": "other"})));
+    assert_eq!(status(), 200);
+    admin.ok("DELETE /v1/auth/bindings/a", Value::Null);
     assert!(!health().contains("binding-too-broad"));
 }
 

@@ -105,7 +105,7 @@ fn an_untouched_client_continues_after_two_machines_are_lost() {
     site.ok("cmp old.db 2/data/quarantine/recovered-*/db.mmapd; cmp ca.pem 2/data/tls/ca.pem");
     site.ok("mmapd backup old --majority-is-lost --dir 2/data/quarantine/recovered-*");
     assert_has(&site.ok("mmapd restore old --dir temp; mmapd export --dir temp"), &["old"]);
-    assert_has(&site.ok("mmapd export old.db none 2>&1"), &["none has no log"]);
+    site.fails("mmapd export old.db none", "none has no log");
 
     for (machine, token) in site.printed(2, "mmapd-join-").iter().enumerate() {
         site.start(machine, &format!("join {token}"));

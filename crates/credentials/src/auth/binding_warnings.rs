@@ -65,11 +65,6 @@ impl Accounts {
         let mut warnings = Vec::new();
         for (name, binding) in names.iter().filter_map(|name| self.bindings.get_key_value(name)) {
             let subject = Kind::Binding.describe(name);
-            warnings.extend(self.missing_tenant_claim(binding).map(|claim| {
-                format!(
-                    "{subject} admits every customer of its issuer; add a claim such as {claim}"
-                )
-            }));
             let older = candidates.of(binding).filter(|(other, it)| {
                 (it.sequence, *other) < (binding.sequence, name)
                     && it.owner != binding.owner

@@ -176,6 +176,11 @@ impl Accounts {
         if !self.contains(Kind::Issuer, &binding.issuer) {
             return Err(AccountError::NotFound(Kind::Issuer, binding.issuer));
         }
+        if let Some(claim) = self.missing_tenant_claim(&binding) {
+            return invalid(format!(
+                "this binding would admit every customer of its issuer; add a claim such as {claim}"
+            ));
+        }
         self.bindings.insert(name.into(), binding);
         Ok(())
     }
@@ -211,6 +216,8 @@ impl Accounts {
             .iter()
             .filter(|(_, it)| it.issuer == issuer)
             .filter_map(|(name, it)| Some((it.matches(claims)?, name, it)))
+            // An earlier release, or a change of its issuer, can have left such a row.
+            .filter(|(.., it)| self.missing_tenant_claim(it).is_none())
             .collect();
         // Among rows without a sequence number, this keeps the binding from before the upgrade.
         found.sort_by_key(|&(how, name, it)| (it.sequence, how, name));

@@ -8,6 +8,9 @@
 use super::index::Principal;
 use super::{AuthStore, Verb};
 
+/// No stranger can register a name below these.
+const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "internal", "local", "svc"];
+
 /// Which names are accepted besides addresses and `localhost`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hosts {
@@ -18,7 +21,8 @@ pub(super) struct Hosts {
 }
 
 impl AuthStore {
-    /// Accepts requests for these hosts. With `is_open` and an empty list, all hosts are accepted.
+    /// Accepts requests for these hosts. With `is_open` and an empty list, only the public names that
+    /// browsers send are rejected.
     #[must_use]
     pub fn with_hosts(mut self, names: Vec<String>, is_open: bool) -> Self {
         self.hosts = Hosts { names, is_open };
@@ -38,27 +42,30 @@ impl AuthStore {
         self.origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin))
     }
 
-    /// Whether every host is accepted. With tokens the check is unnecessary, because a foreign page
-    /// has no token.
+    /// Whether a request may address the node by this host, which may have a port. `is_browser`
+    /// tells whether a page of an unlisted origin may have sent it.
     #[must_use]
-    pub fn accepts_any_host(&self) -> bool {
-        self.hosts.names.is_empty() && (self.is_enabled() || self.hosts.is_open)
-    }
-
-    /// Whether a request may address the node by this host, which may have a port.
-    #[must_use]
-    pub fn accepts_host(&self, host: &str) -> bool {
+    pub fn accepts_host(&self, host: &str, is_browser: impl FnOnce() -> bool) -> bool {
+        // A foreign page has no token.
+        if self.hosts.names.is_empty() && self.is_enabled() {
+            return true;
+        }
         let name = name_of(host);
         // Browsers take a name for an address if its last part is a number, and never look it up.
-        let last = name.as_bytes().rsplit(|byte| *byte == b'.').next().unwrap_or_default();
-        let is_number = !last.is_empty() && last.iter().all(u8::is_ascii_digit);
-        self.accepts_any_host()
-            // Browsers always send a name.
-            || name.is_empty()
+        let last = name.rsplit('.').next().unwrap_or_default();
+        let is_number = !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit());
+        let is_private = || {
+            last == name || PRIVATE_DOMAINS.iter().any(|domain| last.eq_ignore_ascii_case(domain))
+        };
+        // Browsers always send a name.
+        name.is_empty()
             || name.starts_with('[')
             || is_number
             || name.eq_ignore_ascii_case("localhost")
             || self.hosts.names.iter().any(|known| is_same_host(known, host))
+            || (self.hosts.is_open
+                && self.hosts.names.is_empty()
+                && (is_private() || !is_browser()))
     }
 
     /// Warns if the node is more open than its configuration suggests.
@@ -83,14 +90,6 @@ impl AuthStore {
                 WARN,
                 token = %token.name,
                 "auth.tokens: other tokens can change this token's leases; give it an owner"
-            );
-        }
-        if !self.is_enabled() && self.accepts_any_host() {
-            telemetry::log!(
-                WARN,
-                "auth.open: through DNS rebinding, a web page can read and change all data \
-                 from any browser that reaches this node; set http.hosts to the names that \
-                 clients use"
             );
         }
     }
@@ -138,16 +137,16 @@ mod tests {
     fn without_tokens_only_known_names_are_accepted() {
         let auth_store = AuthStore::default();
         for host in ADDRESSES {
-            assert!(auth_store.accepts_host(host), "{host}");
+            assert!(auth_store.accepts_host(host, || false), "{host}");
         }
         for host in NAMES {
-            assert!(!auth_store.accepts_host(host), "{host}");
+            assert!(!auth_store.accepts_host(host, || false), "{host}");
         }
         let named = auth_store.with_hosts(vec!["kv.example".into()], true);
         for host in ["kv.example", "KV.example.:3001", "10.0.0.1"] {
-            assert!(named.accepts_host(host), "{host}");
+            assert!(named.accepts_host(host, || false), "{host}");
         }
-        assert!(!named.accepts_host("a.kv.example") && !named.accepts_any_host());
+        assert!(!named.accepts_host("a.kv.example", || false));
     }
 
     #[test]
@@ -155,9 +154,22 @@ mod tests {
         let guarded = AuthStore::parse("").expect("it is right");
         let open = AuthStore::default().with_hosts(Vec::new(), true);
         for auth_store in [guarded, open] {
-            assert!(NAMES.into_iter().all(|host| auth_store.accepts_host(host)));
+            assert!(NAMES.into_iter().all(|host| auth_store.accepts_host(host, || false)));
             let named = auth_store.with_hosts(vec!["kv.example".into()], true);
-            assert!(!NAMES.into_iter().any(|host| named.accepts_host(host)));
+            assert!(!NAMES.into_iter().any(|host| named.accepts_host(host, || false)));
+        }
+    }
+
+    #[test]
+    fn an_open_node_accepts_no_public_name_from_a_browser() {
+        let open = AuthStore::default().with_hosts(Vec::new(), true);
+        let private =
+            ["kv:3001", "kv.localhost", "kv.Internal.", "kv.ns.svc", "a.svc.cluster.local"];
+        for host in ADDRESSES.into_iter().chain(private) {
+            assert!(open.accepts_host(host, || true), "{host}");
+        }
+        for host in ["evil.example:3001", "local.evil.example", "evil.notlocal", "evil.."] {
+            assert!(!open.accepts_host(host, || true), "{host}");
         }
     }
 }

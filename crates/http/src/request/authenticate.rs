@@ -58,7 +58,8 @@ pub fn validate(
     }
     // A target with a host takes precedence (RFC 9112, 3.2.2).
     let host = request.uri().authority().map_or_else(|| host.map_or("", text), Authority::as_str);
-    if !policy.is_for_monitoring() && !access.accepts_host(host) && !is_own(host) {
+    let is_browser = || is_from_browser(headers, access);
+    if !policy.is_for_monitoring() && !access.accepts_host(host, is_browser) && !is_own(host) {
         return Err(ApiError::Misdirected(format!(
             "{host:?} is not a name of this node; if clients use it, add it to http.hosts"
         )));
@@ -75,6 +76,18 @@ pub fn validate(
     let origin_check = pages::check(request, policy, access)?;
     check_body(request.method(), headers)?;
     Ok(origin_check)
+}
+
+/// Whether a page may have sent the request, other than one of `http.origins`. A page's reads from its
+/// own origin have no `Origin` header.
+fn is_from_browser(headers: &HeaderMap, access: &AuthStore) -> bool {
+    match headers.get(header::ORIGIN) {
+        Some(origin) => !access.lists_origin(origin.as_bytes()),
+        None => headers.get(header::USER_AGENT).is_some_and(|agent| {
+            // PowerShell begins its name like a browser.
+            agent.as_bytes().starts_with(b"Mozilla/") && !text(agent).contains("PowerShell/")
+        }),
+    }
 }
 
 /// Rejects partial and compressed bodies, which would be stored as if they were the value.

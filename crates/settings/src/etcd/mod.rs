@@ -8,3 +8,6 @@ mod translate;
 pub use flags::help_sections;
 pub use input::{Options, unquoted};
 pub use members::{DataDir, InitialCluster};
+
+/// The origin of the settings that this mode implies.
+pub(crate) const MODE: &str = "mmapd etcd";

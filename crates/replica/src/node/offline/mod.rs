@@ -19,7 +19,7 @@ mod tests;
 
 pub use dump::{Line, Wanted};
 pub use engine::data_dir::quarantined_logs;
-pub use paired_db::{PairedDb, note_paths, paired_db};
+pub use paired_db::{note_paths, paired_db};
 pub(crate) use single_node::has_only_run_alone;
 pub use stored_id::{refuse_duplicate, stored_id, stored_identity};
 pub use survey::Survey;

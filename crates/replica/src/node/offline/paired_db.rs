@@ -8,7 +8,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::members;
 use engine::data_dir::DataDir;
 use store::StoreError;
 use store::disk::marker::{read_marker, write_marker};
@@ -16,14 +15,6 @@ use store::disk::{is_same_file, resolve};
 use store::inspect::{DbInspector, Findings, inspect_log};
 
 pub(super) const NOTE: &str = "paths";
-
-/// The database that belongs to a node's log, if the node is about to use another one.
-#[derive(Debug)]
-pub struct PairedDb {
-    pub path: PathBuf,
-    /// Whether the log's cluster has other members, from which a new database can be rebuilt.
-    pub has_peers: bool,
-}
 
 /// Records the node's paths, unless the note has them already.
 pub fn note_paths(dir: &DataDir) -> Result<(), StoreError> {
@@ -39,9 +30,10 @@ fn read_note(dir: &DataDir) -> Option<Vec<u8>> {
     read_marker(&**dir.disk(), &dir.log().join(NOTE)).ok()?
 }
 
-/// `None` if `dir` has the log's own database, or if that is in doubt. It changes nothing.
+/// The database that belongs to the log of `dir`. `None` if that is its own database, or in doubt. It
+/// changes nothing.
 #[must_use]
-pub fn paired_db(dir: &DataDir) -> Option<PairedDb> {
+pub fn paired_db(dir: &DataDir) -> Option<PathBuf> {
     let note = read_note(dir)?;
     let mut paths = note.split(|byte| *byte == 0).map(|it| Path::new(OsStr::from_bytes(it)));
     let (noted_db, noted_log) = paths.next().zip(paths.next())?;
@@ -50,11 +42,5 @@ pub fn paired_db(dir: &DataDir) -> Option<PairedDb> {
     }
     let db = DbInspector::open(&**dir.disk(), noted_db, &mut Findings::default()).ok()??;
     let log = inspect_log(&**dir.disk(), dir.log(), &mut |_| {}).ok()?;
-    if db.identity()? != log.saved()?.identity {
-        return None;
-    }
-    let place = DataDir::unlocked(dir.disk().clone(), noted_db, dir.log()).place().ok()?;
-    let listed = place.map(|it| it.membership.addresses).unwrap_or_default();
-    let has_peers = members(&log, db.state()?, &listed).members().len() > 1;
-    Some(PairedDb { path: noted_db.to_owned(), has_peers })
+    (db.identity()? == log.saved()?.identity).then(|| noted_db.to_owned())
 }

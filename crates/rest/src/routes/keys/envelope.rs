@@ -1,14 +1,18 @@
 //! Keys and values as JSON.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use memchr::memmem::Finder;
 use utoipa::ToSchema;
 
 use api::answers::{Envelope, Written};
+use api::document::Kind;
 use api::encoding::{Encoding, encode, encode_key, id_text};
 use api::moment::format_time;
 use api::show_duration;
+use service::ApiError;
 use state::Record;
 
 /// The content type of a value that was written without one.
@@ -95,4 +99,34 @@ pub(crate) fn format_remaining(expiry_ms: u64, now_ms: u64) -> Option<String> {
 
 pub(crate) fn content_type<'a>(record: &Record<'a>) -> &'a str {
     if record.content_type.is_empty() { BYTES } else { record.content_type }
+}
+
+/// Rejects the write of a client that has read the envelope by mistake, as axios does with its default
+/// `Accept`, and is about to replace the document with it.
+pub(super) fn reject_as_value(
+    key: &[u8],
+    value: &[u8],
+    content_type: &str,
+) -> Result<(), ApiError> {
+    #[derive(serde::Deserialize)]
+    struct Revisions {
+        key: String,
+        #[serde(rename = "create_revision")]
+        _created: u64,
+        #[serde(rename = "mod_revision")]
+        _modified: u64,
+    }
+    static FIELD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\"create_revision\""));
+    let is_envelope = !content_type.is_empty()
+        && FIELD.find(value).is_some()
+        && Kind::of(content_type) == Kind::Json
+        && serde_json::from_slice::<Revisions>(value).is_ok_and(|it| it.key.as_bytes() == key);
+    if is_envelope {
+        return Err(ApiError::BadRequest(
+            "the body is this key's envelope, which a read with `Accept: application/json` returns; \
+             read the document with ?raw=true, or write the envelope's `value`"
+                .into(),
+        ));
+    }
+    Ok(())
 }

@@ -84,7 +84,7 @@ parameters! {
 /// checked at that moment: `If-None-Match: *` only creates a key, and `If-Match: "<revision>"` only
 /// replaces that version. With `ttl` the key is deleted after that time, and with `lease` when the
 /// lease expires. A later write without them makes the key permanent, unless it has
-/// `keep_lifetime=true`.
+/// `keep_lifetime=true`. JSON that is this key's own envelope gets 400.
 #[utoipa::path(
     put, path = "/v1/keys/{key}", operation_id = "putKey", tag = "keys",
     params(
@@ -130,6 +130,7 @@ pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Res
     }
     let limits = &context.config.limits;
     let (value, share) = read_body(&context, &head, body, limits.value, &mut timeout).await?;
+    envelope::reject_as_value(&key, &value, &content_type)?;
     let content = Content { value, content_type, lifetime };
     let put = Put { key: key.clone(), content, conditions, prev };
     let options = write_options(&head.headers, timeout)?.with_share(share);

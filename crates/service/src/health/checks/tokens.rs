@@ -29,7 +29,7 @@ pub(crate) struct Token {
     pub(crate) observed_since_ms: u64,
 }
 
-/// A binding that admits every customer of a shared issuer.
+/// A binding that would admit every customer of a shared issuer.
 #[derive(Debug)]
 pub(crate) struct BroadBinding {
     /// `None` if the caller may not list bindings.
@@ -136,8 +136,8 @@ pub(super) fn check(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
             .as_ref()
             .map_or("A binding".into(), |it| format!("Binding {}", quoted(it.as_bytes())));
         let observed = format!(
-            "{subject} admits every customer of its issuer, because it has no claim such as \
-             {missing_claim}."
+            "{subject} matches nobody, because it would admit every customer of its issuer without a \
+             claim such as {missing_claim}."
         );
         found.add(Advice, findings::BINDING_TOO_BROAD, None, observed);
     }
