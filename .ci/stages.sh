@@ -281,8 +281,13 @@ with_clients() {
 # run_client_tests DIRECTORY: the directory is from `copy_client_tests`.
 run_client_tests() (
     cd "$1"
-    with_clients node --test --test-reporter=spec ./*.test.js
-    with_clients pytest -q -W error --confcutdir . ./test_*.py
+    # Further arguments name the tests to leave out.
+    local name node_options=() selected=test
+    for name in "${@:2}"; do
+        if [[ $name == test_* ]]; then selected+=" and not $name"; else node_options+=("--test-skip-pattern=^$name\$"); fi
+    done
+    with_clients node --test --test-reporter=spec "${node_options[@]}" ./*.test.js
+    with_clients pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
 )
 
 # What the tests in tests/processes run beside mmapd.

@@ -26,7 +26,7 @@ async function worker(id: number): Promise<void> {
   for (let rounds = 1; ; rounds++) {
     const phase = config.get(`${prefix}config/phase`)?.text();
     await readUsers(db, 10);
-    await db.withLock(`${prefix}lock`, increment, { strict: true });
+    await db.withLock(`${prefix}lock`, increment);
     await db.put(`${prefix}workers/${id}`, { rounds, phase });
     if (phase === "stop") return;
     await sleep(100);
@@ -42,7 +42,7 @@ async function checkConnections(): Promise<void> {
   await assert.rejects(untrusting.get(`${prefix}counter`), { name: "ConfigError" });
 
   await using db = connect();
-  await using held = await db.lock(`${prefix}taken`, { strict: true });
+  await using held = await db.lock(`${prefix}taken`);
   await assert.rejects(db.lock(held.name, { signal: AbortSignal.timeout(100) }), { name: "TimeoutError" });
   // Bun's `fetch` stalls after 256 open requests.
   for (let n = 0; n < 260; n++) await db.watch(`${prefix}idle/`);
@@ -57,7 +57,7 @@ export async function rounds(): Promise<void> {
 export async function burst(): Promise<void> {
   await using db = connect();
   const ttl = 5000;
-  await using _held = await db.lock(`${prefix}lock`, { strict: true, ttl });
+  await using _held = await db.lock(`${prefix}lock`, { ttl });
   // The bursts outlast the TTL, however fast the machine is.
   const end = Date.now() + ttl;
   while (Date.now() < end) await readUsers(db, 10_000);
