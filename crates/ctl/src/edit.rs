@@ -14,7 +14,8 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::fence::{self, Fence};
+use super::fence::Fence;
+use super::fence_signs;
 use super::signals::Signals;
 use super::{Common, Failure, show};
 use api::document::{Kind, Value};
@@ -124,7 +125,8 @@ impl Edit {
             put = put.only_if_absent();
         }
         let done = put.await.map_err(|error| {
-            if error.is("precondition-failed") && !error.problem().is_some_and(fence::has_rejected)
+            if error.is("precondition-failed")
+                && !error.problem().is_some_and(fence_signs::has_rejected)
             {
                 conflict()
             } else {

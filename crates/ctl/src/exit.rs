@@ -201,8 +201,8 @@ impl Advice {
             Some(Self::RunHealth)
         } else if error.is("forbidden") {
             Some(Self::RunWhoami)
-        } else if error.problem().is_some_and(crate::fence::has_rejected) {
-            crate::fence::inherited().map(|_| Self::ClearFence)
+        } else if error.problem().is_some_and(crate::fence_signs::has_rejected) {
+            crate::fence_signs::inherited().map(|_| Self::ClearFence)
         } else {
             None
         }

@@ -6,12 +6,9 @@ use std::os::unix::ffi::OsStringExt;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
+use super::fence_signs::{CLUSTER_VARIABLE, VARIABLE, inherited};
 use super::{Common, Failure};
-use client::{Client, ClusterId, Problem};
-
-pub(super) const VARIABLE: &str = "MMAPD_FENCE";
-/// The ID of the cluster that has the lock of [`VARIABLE`].
-pub(super) const CLUSTER_VARIABLE: &str = "MMAPD_FENCE_CLUSTER";
+use client::{Client, ClusterId};
 
 /// The option for a fencing token.
 #[derive(Args, Debug, Default)]
@@ -34,16 +31,6 @@ impl Fence {
             parse(text).map_err(|why| Failure::usage(format!("{VARIABLE}: {why}")))?;
         Ok(if applies(&client, &lock).await? { client.fenced(lock, token) } else { client })
     }
-}
-
-/// The value of [`VARIABLE`], unless it is empty.
-pub(super) fn inherited() -> Option<OsString> {
-    std::env::var_os(VARIABLE).filter(|it| !it.is_empty())
-}
-
-/// Whether a write failed because of its fence, and not because of its own conditions.
-pub(super) fn has_rejected(problem: &Problem) -> bool {
-    problem.status == 412 && problem.detail.contains("the lock is")
 }
 
 /// A job may also write to another cluster, or with a token that may not use its lock. The fence

@@ -25,6 +25,7 @@ mod events;
 mod exit;
 mod export;
 mod fence;
+mod fence_signs;
 mod folder;
 mod health;
 mod history;

@@ -38,7 +38,7 @@ fn ineffective_variable(loaded: &Loaded, sources: &Sources) -> Option<String> {
 /// `mmapd etcd` is exempt, because etcd trusts all certificates of its peers' CA too.
 fn unnamed_members(loaded: &Loaded, sources: &Sources) -> Option<String> {
     let tls = &loaded.config.tls;
-    let is_etcd = sources.flags.iter().any(|flag| flag.name == super::etcd::MODE);
+    let is_etcd = sources.flags.iter().any(|flag| flag.name == super::etcd::flags::MODE);
     let admits_all = !tls.ca.as_os_str().is_empty() && tls.node_names().is_empty();
     (admits_all && !tls.managed && !is_etcd).then(|| {
         "tls.names: without it, every certificate of tls.ca is a member and has full access; list a \

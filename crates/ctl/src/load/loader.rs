@@ -218,7 +218,7 @@ impl Loader<'_> {
                     // Another client has just written the key.
                     Some(Done::Refused(problem))
                         if problem.code == "precondition-failed"
-                            && !crate::fence::has_rejected(&problem) => {}
+                            && !crate::fence_signs::has_rejected(&problem) => {}
                     Some(Done::Refused(problem)) => {
                         pending.was_sent |= problem.outcome == Outcome::Unknown;
                         let error = Error::Refused(problem);

@@ -3,6 +3,9 @@
 /// A flag, etcd's default for it, and the settings that it determines.
 pub(super) type Mapping = (&'static str, &'static str, &'static [&'static str]);
 
+/// The origin of the settings that this mode implies.
+pub(crate) const MODE: &str = "mmapd etcd";
+
 pub(super) const MAPPED: &[Mapping] = &[
     ("--name", "default", &["node.name", "node.id"]),
     ("--data-dir", "", &["storage.db", "storage.log"]),

@@ -8,6 +8,3 @@ mod translate;
 pub use flags::help_sections;
 pub use input::{Options, unquoted};
 pub use members::{DataDir, InitialCluster};
-
-/// The origin of the settings that this mode implies.
-pub(crate) const MODE: &str = "mmapd etcd";

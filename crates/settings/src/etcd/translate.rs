@@ -63,7 +63,7 @@ impl Options {
         env: &[(String, String)],
     ) -> Result<Sources, ConfigError> {
         let mode = ["etcd.metrics", "etcd.access_rules", "auth.open"]
-            .map(|key| Flag::key(super::MODE, key, "true"));
+            .map(|key| Flag::key(super::flags::MODE, key, "true"));
         let env: Vec<_> = env
             .iter()
             .filter(|(name, it)| name.starts_with("MMAPD_") && !bare(it).is_empty())
