@@ -68,6 +68,23 @@ fn a_leader_finds_a_learner_that_moved_before_the_leader_knew_it() {
     assert_eq!(stored(&lab, 3, 4), url(14));
 }
 
+#[test]
+fn a_new_leader_stores_its_address_although_it_has_replayed_an_older_one() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.no_entries.insert((1, 3));
+    announce(&mut lab, 1, 3, &url(12));
+    lab.go_on(&[1, 2, 3], 10);
+    announce(&mut lab, 3, 3, &url(13));
+    lab.no_entries.clear();
+    lab.go_on(&[1, 2, 3], 100);
+    assert_eq!(stored(&lab, 3, 3), url(12));
+
+    lab.cut(1, &[2, 3]);
+    lab.elect(3, &[2]);
+    lab.go_on(&[2, 3], 20);
+    assert_eq!(stored(&lab, 2, 3), url(13));
+}
+
 /// Another folder runs under the name of the member, as after a copy of its machine.
 #[test]
 fn only_the_member_itself_says_where_it_is() {

@@ -28,6 +28,8 @@ use raft::types::{Membership, NodeId};
 pub(super) struct Addresses {
     /// The last address that each member announced.
     announced: BTreeMap<NodeId, Announced>,
+    /// This node's own address, which it announces before it may be a member.
+    own: Option<String>,
     /// The last announcement with each member's ID that came from another incarnation.
     unproven: BTreeMap<NodeId, Announced>,
     /// The configured member list, until a committed configuration has this node's entry.
@@ -101,6 +103,9 @@ impl<W> Core<W> {
 
     /// Records the address that a member, perhaps this node, announces.
     pub fn locate(&mut self, id: NodeId, incarnation: u64, url: String) {
+        if (id, incarnation) == (self.us.node, self.us.incarnation) {
+            self.addresses.own = Some(url.clone());
+        }
         let membership = self.raft.membership();
         if !membership.members().contains(&id) {
             return;
@@ -109,6 +114,14 @@ impl<W> Core<W> {
         let all = if membership.knows(id, incarnation) { announced } else { unproven };
         let instead_of = membership.addresses.get(&id).cloned();
         all.insert(id, Announced { url, incarnation, instead_of });
+    }
+
+    /// Repeats this node's announcement when it begins to lead. It may have replayed an older address of
+    /// its own since it started, and no stream tells a leader where it is.
+    pub(super) fn locate_self(&mut self) {
+        if let Some(url) = self.addresses.own.clone() {
+            self.locate(self.us.node, self.us.incarnation, url);
+        }
     }
 
     /// Uses the address that another incarnation of a member has announced, if its message shows that

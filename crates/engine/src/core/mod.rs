@@ -774,6 +774,7 @@ impl<W> Core<W> {
                     self.clock.note_last_entry((last.id.term, last.time_ms));
                 }
                 self.clock.lead(append.term, now_us, self.now.wall_ms);
+                self.locate_self();
                 let (kind, payload) = self.first_entry_of_term();
                 self.log.stage_own(first, kind, &payload, self.clock.stamp(now_us));
             }
