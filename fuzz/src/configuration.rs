@@ -39,9 +39,15 @@ pub fn run(data: &[u8]) {
     let _ = (format_unless_export(None, data), wrapped_names(data), is_ambiguous(data));
     for format in [Json, Yaml, Toml, Env, Properties, Csv] {
         check_typed(format, data);
-        let Ok(keys) = read(format, data, Options::default()).map(keys_of) else { continue };
+        let Ok(mut parsed) = read(format, data, Options::default()) else { continue };
+        parsed.settings.sort_by(|a, b| a.key.cmp(&b.key));
+        let keys = keys_of(parsed.clone());
+        let entries = parsed
+            .settings
+            .iter()
+            .map(|it| (it.key.as_bytes(), it.value.as_bytes(), it.content_type()));
         for (to, from) in [(Writable::Json, Json), (Writable::Yaml, Yaml), (Writable::Env, Env)] {
-            if let Ok(file) = write(to, &keys) {
+            if let Ok(file) = write(to, entries.clone()).map(|it| it.text) {
                 assert_eq!(
                     keys_of(read(from, file.as_bytes(), Options::default()).expect(&file)),
                     keys

@@ -10,6 +10,9 @@ use api::answers;
 pub(super) const OTHER_CLUSTER: &str = "other-cluster";
 /// The client has seen a cluster that was restored from the responding one.
 pub(super) const SUPERSEDED_CLUSTER: &str = "superseded-cluster";
+/// How the `detail` of an error with the reason `fence` begins. [`Problem`] has no field for the
+/// reason, and a new one would break programs that list its fields.
+const FENCED: &str = "the lock is ";
 
 /// Was a write applied?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +54,10 @@ pub struct Problem {
 }
 
 impl From<answers::Problem> for Problem {
-    fn from(answer: answers::Problem) -> Self {
+    fn from(mut answer: answers::Problem) -> Self {
+        if answer.reason.as_deref() == Some("fence") && !answer.detail.starts_with(FENCED) {
+            answer.detail = format!("{FENCED}lost: {}", answer.detail);
+        }
         Self {
             code: answer.code.into_owned(),
             status: answer.status,
@@ -105,6 +111,13 @@ impl Problem {
             oldest_revision: None,
             retry_after: Duration::ZERO,
         }
+    }
+
+    /// Whether the request failed because the lock of its fence is lost, and not because of its own
+    /// conditions. Both have the code `precondition-failed`. The server's `reason` is then `fence`.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.status == 412 && self.detail.starts_with(FENCED)
     }
 
     /// The current revision of the key, if a condition did not hold; `None`: the key does not

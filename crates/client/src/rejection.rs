@@ -160,6 +160,23 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_lock_is_told_from_a_failed_condition() {
+        for (reason, detail, is_fenced) in [
+            (Some("fence"), "the lock is not held", true),
+            (Some("fence"), "any other text", true),
+            (None, "the lock is held with token 3", true),
+            (Some("condition"), "the key is at revision 7", false),
+        ] {
+            let body = serde_json::json!({
+                "code": "precondition-failed", "status": 412, "outcome": "not_applied",
+                "reason": reason, "detail": detail,
+            });
+            let problem: Problem = serde_json::from_value(body).unwrap();
+            assert_eq!(problem.is_fenced(), is_fenced, "{detail}");
+        }
+    }
+
+    #[test]
     fn errors_of_a_proxy_are_retried() {
         let said = |status| refusal("http://x", status, &HeaderMap::new(), b"<html>");
         assert!(matches!(said(StatusCode::BAD_GATEWAY), Error::Broken(_)));

@@ -14,15 +14,15 @@ use tokio::task::block_in_place;
 
 use super::key_file::{FormatArgs, Options};
 use super::plan::{self, Change, Plan};
+use super::retyping::Retyping;
 use super::shape::FileShape;
 use super::{Common, Failure, Output, folder, show};
 use api::document::{Kind, Value};
 use client::{Cmp, Compare, Entry};
 use filter::Exclusions;
+use formats::name_keys;
 use source::{Source, Wanted};
 
-/// How many ignored files a message names.
-const NAMED_MAX: usize = 10;
 /// The most keys that a writing transaction can compare.
 const COMPARED_MAX: usize = 100_000;
 
@@ -67,7 +67,7 @@ pub struct Apply {
     prefix: Bytes,
     #[command(flatten)]
     format: FormatArgs,
-    /// Keep the types of a file's settings, as `mmapctl import` does.
+    /// Read the file as `mmapctl import` does, instead of keeping the spelling of its values.
     #[arg(long)]
     typed: bool,
     #[arg(skip)]
@@ -88,10 +88,14 @@ impl Apply {
     pub(super) async fn run(mut self, common: &Common) -> Result<(), Failure> {
         let unchanged = |failure: Failure| failure.more("nothing was changed");
         let is_directory = self.path.is_dir();
-        let mut source = self.read(is_directory).map_err(unchanged)?;
+        let (mut source, retyping) = self.read(is_directory).map_err(unchanged)?;
+        // Unless this holds, an existing key keeps its content type.
+        let changes_type = |wanted: &Wanted, current: &Entry| {
+            retyping.applies(&wanted.value, &wanted.content_type, current)
+        };
         let item = if is_directory { "file" } else { "setting" };
         if !source.skipped.is_empty() && !self.exclusions.gitignore {
-            show::aside(&format!("skipping what git ignores: {}", name_some(&source.skipped)));
+            show::aside(&format!("skipping what git ignores: {}", name_keys(&source.skipped)));
         }
         let mut files = std::mem::take(&mut source.files);
         if self.prune && files.is_empty() {
@@ -116,7 +120,7 @@ impl Apply {
                 Some(wanted)
                     if wanted.value == current.value
                         && !expires(&current)
-                        && !self.changes_type(&wanted, &current) => {}
+                        && !changes_type(&wanted, &current) => {}
                 Some(wanted) => puts.push((current.key.clone(), wanted, Some(current))),
                 None if source.is_excluded(path).map_err(unchanged)? => {
                     if !self.exclusions.gitignore && source.is_stale(path, &current.value) {
@@ -132,7 +136,7 @@ impl Apply {
             return Err(Failure::other(format!(
                 "git ignores files that differ from their keys: {}; nothing was changed. Store one \
                  with --exclude '!NAME', or keep their keys with --gitignore",
-                name_some(&stale)
+                name_keys(&stale)
             )));
         }
         if let Some(shape) = shape {
@@ -163,7 +167,7 @@ impl Apply {
                 detail += "  the key will no longer expire\n";
             }
             match &current {
-                Some(current) if !self.changes_type(&wanted, current) => {
+                Some(current) if !changes_type(&wanted, current) => {
                     wanted.content_type.clone_from(&current.content_type);
                 }
                 Some(current) if common.output == Output::Table => {
@@ -200,7 +204,7 @@ impl Apply {
         Ok(())
     }
 
-    fn read(&self, is_directory: bool) -> Result<Source, Failure> {
+    fn read(&self, is_directory: bool) -> Result<(Source, Retyping), Failure> {
         if !is_directory {
             let options = Options {
                 args: &self.format,
@@ -208,15 +212,15 @@ impl Apply {
                 shape: None,
                 prefix: &self.prefix,
             };
-            let settings = block_in_place(|| file::read(&self.path, options))?;
-            Source::of_file(&self.path, settings, &self.exclusions)
+            let (settings, retyping) = block_in_place(|| file::read(&self.path, options))?;
+            Ok((Source::of_file(&self.path, settings, &self.exclusions)?, retyping))
         } else if self.typed || self.format.is_given() {
             Err(Failure::usage(
                 "this needs a file, not a directory; `apply` without --typed, --format or --document \
                  stores each file of a directory as one key",
             ))
         } else {
-            Source::read(&self.path, &self.exclusions)
+            Ok((Source::read(&self.path, &self.exclusions)?, Retyping::Never))
         }
     }
 
@@ -229,22 +233,9 @@ impl Apply {
             .then(|| Compare::mod_revision(&self.prefix, Cmp::Lt, newest + 1).with_prefix())
     }
 
-    /// Unless this holds, an existing key keeps its content type.
-    fn changes_type(&self, wanted: &Wanted, current: &Entry) -> bool {
-        self.typed && Kind::of(&wanted.content_type) != Kind::of(&current.content_type)
-    }
-
     fn path_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         key.get(self.prefix.len()..).unwrap_or_default()
     }
-}
-
-fn name_some(paths: &BTreeSet<Vec<u8>>) -> String {
-    let mut names: Vec<_> = paths.iter().take(NAMED_MAX).map(|path| show::text(path)).collect();
-    if paths.len() > NAMED_MAX {
-        names.push(format!("and {} more", paths.len() - NAMED_MAX));
-    }
-    names.join(", ")
 }
 
 pub(crate) fn expires(entry: &Entry) -> bool {

@@ -177,6 +177,11 @@ impl Saved {
     }
 }
 
+/// The scheme that all nodes of the cluster with these endpoints share.
+pub(super) fn scheme_of(endpoints: &[String]) -> &'static str {
+    if endpoints.iter().any(|url| url.starts_with("https://")) { "https" } else { "http" }
+}
+
 /// Fills in the options that were not given. A context's credentials go only to its own endpoints.
 pub(super) fn apply(common: &mut Common) -> Result<(), Failure> {
     if let Some(directory) = directory() {
@@ -190,8 +195,7 @@ pub(super) fn apply(common: &mut Common) -> Result<(), Failure> {
         return Ok(());
     };
     let context = saved.get(&name)?.clone();
-    let is_https = context.endpoints.iter().any(|url| url.starts_with("https://"));
-    let scheme = if is_https { "https" } else { "http" };
+    let scheme = scheme_of(&context.endpoints);
     let given: Vec<_> = common.endpoints.iter().map(|url| node_url(url, scheme)).collect();
     if !given.iter().all(|url| context.endpoints.contains(url)) {
         let why = format!("--endpoint or MMAPD_ENDPOINTS names a node outside of context {name:?}");

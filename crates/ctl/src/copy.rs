@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use clap::Args;
 
-use super::neighbours::Matches;
+use super::missing_slash::Matches;
 use super::past::only;
 use super::plan::{Apply, Change, Plan, same_content};
 use super::{Common, Failure, show};

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::fence::Fence;
 use super::keys::{explain_revision_zero, no_key_or_folder};
-use super::neighbours::Matches;
+use super::missing_slash::Matches;
 use super::past::only;
 use super::prefix::key_or_prefix;
 use super::{Common, Failure, Output, advice, plan, show};

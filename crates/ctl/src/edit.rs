@@ -15,11 +15,10 @@ use serde_json::json;
 use tokio::process::Command;
 
 use super::fence::Fence;
-use super::fence_signs;
 use super::signals::Signals;
 use super::{Common, Failure, show};
 use api::document::{Kind, Value};
-use client::{Client, Entry};
+use client::{Client, Entry, Problem};
 
 /// Details for `--help`.
 const HELP: &str = "\
@@ -125,9 +124,7 @@ impl Edit {
             put = put.only_if_absent();
         }
         let done = put.await.map_err(|error| {
-            if error.is("precondition-failed")
-                && !error.problem().is_some_and(fence_signs::has_rejected)
-            {
+            if error.is("precondition-failed") && !error.problem().is_some_and(Problem::is_fenced) {
                 conflict()
             } else {
                 error.into()

@@ -1,10 +1,11 @@
 //! The exit codes of `mmapctl`.
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use client::{ConnectFailure, Error, Outcome};
+use client::{ConnectFailure, Error, Outcome, Problem};
 
 const FAILURE: u8 = 1;
 /// The command line is invalid.
@@ -168,6 +169,14 @@ impl From<Error> for Failure {
     }
 }
 
+/// `lock run` sets it for its command.
+pub(crate) const FENCE_VARIABLE: &str = "MMAPD_FENCE";
+
+/// The value of [`FENCE_VARIABLE`], unless it is empty.
+pub(crate) fn inherited_fence() -> Option<OsString> {
+    std::env::var_os(FENCE_VARIABLE).filter(|it| !it.is_empty())
+}
+
 /// The option or command that helps with an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
@@ -201,8 +210,8 @@ impl Advice {
             Some(Self::RunHealth)
         } else if error.is("forbidden") {
             Some(Self::RunWhoami)
-        } else if error.problem().is_some_and(crate::fence_signs::has_rejected) {
-            crate::fence_signs::inherited().map(|_| Self::ClearFence)
+        } else if error.problem().is_some_and(Problem::is_fenced) {
+            inherited_fence().is_some().then_some(Self::ClearFence)
         } else {
             None
         }

@@ -9,9 +9,9 @@ use super::keys::Fresh;
 use super::past::When;
 use super::prefix::Prefix;
 use super::{Common, Failure, show};
-use api::document::{Value, assemble, folder_of, is_folder_marker};
+use api::document::{assemble, folder_of, is_folder_marker};
 use client::{Entry, Line};
-use formats::{FILE_MAX, Unwritable, Writable};
+use formats::{FILE_MAX, Unwritable, Writable, Written};
 
 const HELP: &str = "\
 Keys nest at their slashes. A value with a JSON content type is parsed. A value without a type, as
@@ -33,7 +33,7 @@ pub struct Export {
     /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     pub(super) consistency: Fresh,
-    /// Unset for a plain `ls --format`, which prints every value as a string.
+    /// Unset for a plain `ls --format`, whose file loads back as the same keys and bytes.
     #[arg(skip = true)]
     pub(super) typed: bool,
 }
@@ -63,9 +63,7 @@ impl Export {
         let text = match self.format {
             Writable::Json if self.typed => formats::to_json(&document()?),
             Writable::Yaml if self.typed => formats::to_yaml(&document()?),
-            Writable::Json | Writable::Yaml | Writable::Env => {
-                self.as_strings(&folder, &entries)?
-            }
+            Writable::Json | Writable::Yaml | Writable::Env => self.verbatim(&folder, &entries)?,
         };
         warn(&entries, "the file omits the TTL or lease", expires);
         show::bytes(text.as_bytes())
@@ -91,13 +89,13 @@ impl Export {
         Ok(entries)
     }
 
-    fn as_strings(&self, folder: &[u8], entries: &[Entry]) -> Result<String, Failure> {
+    fn verbatim(&self, folder: &[u8], entries: &[Entry]) -> Result<String, Failure> {
         let is_env = self.format == Writable::Env;
-        let pair = |it: &Entry| {
-            (it.key.get(folder.len()..).unwrap_or_default().to_vec(), it.value.to_vec())
-        };
-        let written = formats::write(self.format, &entries.iter().map(pair).collect());
-        let text = written.map_err(|unwritable| match unwritable {
+        let relative = entries.iter().map(|it| {
+            (it.key.get(folder.len()..).unwrap_or_default(), &*it.value, &*it.content_type)
+        });
+        let written = formats::write(self.format, relative);
+        let Written { text, quoted } = written.map_err(|unwritable| match unwritable {
             Unwritable::TooLarge => too_large(),
             Unwritable::Key { key, why } => Failure::other(format!(
                 "this format cannot hold the key {:?}: {why}; {}`ls --values -o json` holds any key",
@@ -108,12 +106,12 @@ impl Export {
         if is_env {
             let why = "only a shell reads this quoting correctly; `mmapctl run` suits any program";
             warn(entries, why, |it| formats::needs_shell(&it.value));
-        } else {
-            warn(entries, "every value is written as a string; --typed keeps the types", |it| {
-                Value::read(&it.value, &it.content_type)
-                    .is_ok_and(|it| !matches!(it, Value::Text(_)))
-            });
         }
+        show::warn_about(
+            quoted.iter().map(|key| [folder, key.as_bytes()].concat()),
+            "this JSON is written as a string, so that it loads back as the same key and bytes; \
+             `mmapctl export` parses it",
+        );
         Ok(text)
     }
 }

@@ -5,10 +5,14 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use tokio::sync::OnceCell;
 
-use super::fence_signs::{CLUSTER_VARIABLE, VARIABLE, inherited};
+use super::exit::{FENCE_VARIABLE, inherited_fence};
 use super::{Common, Failure};
 use client::{Client, ClusterId};
+
+/// The ID of the cluster that has the lock of [`FENCE_VARIABLE`].
+pub(super) const CLUSTER_VARIABLE: &str = "MMAPD_FENCE_CLUSTER";
 
 /// The option for a fencing token.
 #[derive(Args, Debug, Default)]
@@ -17,18 +21,24 @@ pub(super) struct Fence {
     /// MMAPD_FENCE, which `lock run` sets].
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = OsStringValueParser::new().try_map(parse))]
     fence: Option<(Vec<u8>, u64)>,
+    #[arg(skip)]
+    client: OnceCell<Client>,
 }
 
 impl Fence {
-    /// A client for writes to keys.
+    /// A client for writes to keys. Only the first call reads an inherited lock.
     pub(super) async fn client(&self, common: &Common) -> Result<Client, Failure> {
+        self.client.get_or_try_init(|| self.connect(common)).await.cloned()
+    }
+
+    async fn connect(&self, common: &Common) -> Result<Client, Failure> {
         let client = common.client()?;
         if let Some((lock, token)) = &self.fence {
             return Ok(client.fenced(lock, *token));
         }
-        let Some(text) = inherited() else { return Ok(client) };
+        let Some(text) = inherited_fence() else { return Ok(client) };
         let (lock, token) =
-            parse(text).map_err(|why| Failure::usage(format!("{VARIABLE}: {why}")))?;
+            parse(text).map_err(|why| Failure::usage(format!("{FENCE_VARIABLE}: {why}")))?;
         Ok(if applies(&client, &lock).await? { client.fenced(lock, token) } else { client })
     }
 }

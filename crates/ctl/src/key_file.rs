@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use indicatif::ProgressBar;
 
+use super::retyping::Retyping;
 use super::{Failure, show};
 use api::exported::{Exported, ReadError, Refusal, Shape, Summary, read_exported};
 use api::text::{not_text, read_text};
@@ -94,8 +95,12 @@ pub(super) struct KeyFile<'a> {
 }
 
 enum Content {
-    Export(File),
-    Settings(Vec<Setting>),
+    Export {
+        file: File,
+        /// It may as well be a configuration file whose values are all strings.
+        has_types: bool,
+    },
+    Settings(Vec<Setting>, Format),
 }
 
 impl<'a> KeyFile<'a> {
@@ -130,7 +135,10 @@ impl<'a> KeyFile<'a> {
         {
             let bytes = start(&file, AMBIGUOUS_MAX).map_err(unreadable)?;
             warn_about_export(&bytes, summary, &repeats, options);
-            return Ok((Content::Export(file), summary.clone()));
+            let has_types = summary.guessed.is_none()
+                && options.shape.is_none()
+                && formats::is_map_of_strings(&bytes);
+            return Ok((Content::Export { file, has_types }, summary.clone()));
         }
         let bytes = start(&file, FILE_MAX).map_err(unreadable)?;
         if options.shape.is_none()
@@ -141,7 +149,7 @@ impl<'a> KeyFile<'a> {
         // A corrupt export, or one that `start` has cut off, still gets advice.
         let text = read_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
         match export {
-            Ok(summary) => Ok((Content::Export(file), summary)),
+            Ok(summary) => Ok((Content::Export { file, has_types: false }, summary)),
             Err(ReadError::Content(_)) if options.typed && !text.contains(['\0', '{']) => {
                 Err("the format is unknown; pass --format yaml, toml, env, properties or csv"
                     .into())
@@ -154,7 +162,19 @@ impl<'a> KeyFile<'a> {
     }
 
     pub(super) fn is_export(&self) -> bool {
-        matches!(self.content, Content::Export(_))
+        matches!(self.content, Content::Export { .. })
+    }
+
+    pub(super) fn retyping(&self) -> Retyping {
+        let has_types = match self.content {
+            Content::Export { has_types, .. } => has_types,
+            Content::Settings(_, format) => format.has_types(),
+        };
+        match (self.options.typed, has_types) {
+            (true, _) => Retyping::Always,
+            (false, true) => Retyping::WhereStated,
+            (false, false) => Retyping::Never,
+        }
     }
 
     /// Calls `take` for each key, including its prefix.
@@ -174,8 +194,8 @@ impl<'a> KeyFile<'a> {
             take(Exported { key: [options.prefix, &it.key].concat(), ..it })
         };
         match content {
-            Content::Settings(settings) => settings.into_iter().map(exported).try_for_each(take),
-            Content::Export(mut file) => {
+            Content::Settings(settings, _) => settings.into_iter().map(exported).try_for_each(take),
+            Content::Export { mut file, .. } => {
                 file.rewind().map_err(|error| failure(path, &error.to_string()))?;
                 match read_exported(file, options.shape, &mut |it| {
                     take(it).map_err(Refusal::Failed)
@@ -209,7 +229,7 @@ fn read_settings(
         );
     }
     let summary = Summary { keys: settings.len() as u64, ..Summary::default() };
-    Ok((Content::Settings(settings), summary))
+    Ok((Content::Settings(settings, format), summary))
 }
 
 /// Finds the keys that an export has more than once.

@@ -25,7 +25,6 @@ mod events;
 mod exit;
 mod export;
 mod fence;
-mod fence_signs;
 mod folder;
 mod health;
 mod history;
@@ -37,7 +36,7 @@ mod keys;
 mod leases;
 mod lists;
 mod load;
-mod neighbours;
+mod missing_slash;
 mod notice;
 mod past;
 mod plan;
@@ -47,6 +46,7 @@ mod prefix;
 mod put_warnings;
 mod quota;
 mod register;
+mod retyping;
 mod revert;
 mod revisions;
 mod run;
@@ -155,7 +155,7 @@ pub struct Common {
     context_ca: String,
     /// The endpoints before they got a scheme.
     #[arg(skip)]
-    typed_endpoints: Vec<String>,
+    unexpanded_endpoints: Vec<String>,
     /// The endpoints that the context has learned since the login.
     #[arg(skip)]
     learned: Vec<String>,
@@ -192,7 +192,7 @@ impl Common {
             let why = "a token must be one line without control characters; copy it again";
             return Err(Failure::usage(format!("--token or MMAPD_TOKEN: {why}")));
         }
-        self.typed_endpoints =
+        self.unexpanded_endpoints =
             self.endpoints.iter().map(|it| plain(it)).collect::<Result<_, _>>()?;
         self.expand_endpoints()?;
         Ok(self)
@@ -206,7 +206,7 @@ impl Common {
             let is_exposed = has_credential && !api::is_loopback(text);
             node_url(text, if is_exposed || self.cacert.is_some() { "https" } else { "http" })
         };
-        let mut endpoints: Vec<_> = self.typed_endpoints.iter().map(expand).collect();
+        let mut endpoints: Vec<_> = self.unexpanded_endpoints.iter().map(expand).collect();
         // A list may end with a comma.
         endpoints.retain(|url| !url.is_empty());
         if endpoints.is_empty() {
@@ -220,8 +220,7 @@ impl Common {
     /// Expands a user-supplied member URL with the endpoints' scheme, which all nodes of a cluster
     /// share.
     pub(crate) fn member_url(&self, text: &str) -> String {
-        let is_https = self.endpoints.iter().any(|url| url.starts_with("https://"));
-        node_url(text, if is_https { "https" } else { "http" })
+        node_url(text, contexts::scheme_of(&self.endpoints))
     }
 
     /// Whether the context has learned `url`, and has other endpoints that the user chose.

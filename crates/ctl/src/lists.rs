@@ -43,14 +43,14 @@ pub struct Ls {
     /// Print only the number of keys.
     #[arg(long, conflicts_with_all = ["delimiter", "values", "limit", "reverse"])]
     count: bool,
-    /// Print the folder PREFIX as a json, yaml or env file in which all values are strings.
+    /// Print the folder PREFIX as a json, yaml or env file that `load` reads back.
     #[arg(
         long,
         value_parser = parse_format,
         conflicts_with_all = ["range", "delimiter", "limit", "reverse", "count"]
     )]
     format: Option<Writable>,
-    /// With --format, keep the types of the values, as `mmapctl export` does.
+    /// With --format, parse all JSON values, as `mmapctl export` does.
     #[arg(long, requires = "format")]
     typed: bool,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::archives::FromArchive;
 use super::keys::no_key;
-use super::neighbours::Matches;
+use super::missing_slash::Matches;
 use super::past::{When, only};
 use super::plan::{Apply, Change, Plan, Totals, same_content_and_lifetime};
 use super::prefix::KeyOrPrefix;

@@ -49,6 +49,17 @@ pub fn is_nested_json(bytes: &[u8]) -> bool {
     })
 }
 
+/// Whether a file that reads as an export is an ordinary JSON object of strings, as a configuration
+/// file may be. Its quotes then state a type, whereas `mmapd export` quotes every value.
+#[must_use]
+pub fn is_map_of_strings(bytes: &[u8]) -> bool {
+    let Ok(text) = decode(bytes) else { return false };
+    let Ok(Fields(fields)) = serde_json::from_str(&text) else { return false };
+    !resembles_export(&text)
+        && !has_export_layout(text.trim())
+        && fields.iter().all(|(_, raw)| raw.get().starts_with('"'))
+}
+
 /// The top-level names that an export reads as one value, although they may be meant as maps.
 #[must_use]
 pub fn wrapped_names(bytes: &[u8]) -> Vec<String> {

@@ -6,7 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::exports::is_taken_for_export;
-use crate::folders::nest;
+use crate::folders::{Item, nest};
 use crate::tree::{Member, Node};
 use crate::{DEPTH_MAX, Invalid, Lines, to_json};
 
@@ -102,12 +102,16 @@ pub(crate) fn quoted(text: &str) -> String {
 }
 
 /// Nests the keys, unless `load` would take the result for an export, as it would the key `a/value`.
-/// The keys are then written flat, in the layout of `mmapd export`.
-pub(crate) fn write(pairs: &[(&str, &str)]) -> String {
-    let nested = to_json(&nest(pairs));
-    if !is_taken_for_export(&nested, pairs) {
-        return nested;
-    }
-    let lines = pairs.iter().map(|(key, value)| format!("{}:{}", quoted(key), quoted(value)));
+/// They are then written flat. Returns `None` if that looks like an export too.
+pub(crate) fn write(items: &[Item<'_>]) -> Option<String> {
+    let pairs: Vec<_> = items.iter().map(|it| (it.key, it.text)).collect();
+    let flat = |items: &[Item<'_>]| items.iter().map(|it| (it.key.into(), it.value())).collect();
+    let mut texts = [nest, flat].into_iter().map(|arrange| to_json(&arrange(items)));
+    texts.find(|text| !is_taken_for_export(text, &pairs))
+}
+
+/// Writes all values as strings, in the layout of `mmapd export`, which holds any keys.
+pub(crate) fn write_export(items: &[Item<'_>]) -> String {
+    let lines = items.iter().map(|it| format!("{}:{}", quoted(it.key), quoted(it.text)));
     format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n"))
 }

@@ -1,8 +1,8 @@
 //! Converts between configuration files and keys.
 //!
 //! Each setting becomes one key, and the names of nested maps are joined with `/`. A list becomes one
-//! JSON value. Other values keep their spelling, unless [`Options::typed`] is set. Messages name lines
-//! and keys but never values, which may be secrets.
+//! JSON value. Other values keep their spelling, unless [`Options::typed`] is set, and are JSON if
+//! that spelling allows it. Messages name lines and keys but never values, which may be secrets.
 
 #![forbid(unsafe_code)]
 
@@ -19,16 +19,17 @@ mod tree;
 mod warnings;
 mod yaml;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use api::document::Map;
+use api::document::{Map, Value};
 use api::text::{NotText, read_text};
 pub use env::needs_shell;
 pub use exports::{
-    format_unless_export, is_ambiguous, is_nested_json, repeated_name, wrapped_names,
+    format_unless_export, is_ambiguous, is_map_of_strings, is_nested_json, repeated_name,
+    wrapped_names,
 };
+use folders::Item;
 pub use warnings::name_keys;
 use warnings::{Warning, Warnings};
 
@@ -67,6 +68,12 @@ impl Format {
             "csv" | "tsv" => Self::Csv,
             _ => return None,
         })
+    }
+
+    /// Whether the format has maps, and tells strings from other values.
+    #[must_use]
+    pub fn has_types(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml | Self::Toml)
     }
 
     /// The format that a file's name implies. `.env.production` counts as `.env`.
@@ -127,7 +134,7 @@ impl Setting {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options<'a> {
     /// Return settings from which [`api::document::assemble`] rebuilds the file's data. Otherwise
-    /// values keep their spelling, and lose their types.
+    /// values keep their spelling, and one such as `1.10` becomes a string.
     pub typed: bool,
     /// The documents to merge, counted from 1. A file with several documents requires this.
     pub documents: &'a [usize],
@@ -140,6 +147,16 @@ pub struct Parsed {
     pub settings: Vec<Setting>,
     /// What the reader guessed or left out.
     pub warnings: Vec<String>,
+}
+
+/// A file that was written from keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The file's content.
+    pub text: String,
+    /// The keys whose JSON is written as a string, because it would not load back as the same key and
+    /// bytes otherwise. Empty for [`Writable::Env`], which has only strings.
+    pub quoted: Vec<String>,
 }
 
 /// Why a file cannot be read.
@@ -222,14 +239,13 @@ pub fn read(format: Format, bytes: &[u8], options: Options<'_>) -> Result<Parsed
             warnings.add(Warning::Latin1, key);
         }
     }
-    warnings.check()?;
     Ok(Parsed { settings, warnings: warnings.messages() })
 }
 
 /// Writes a typed document as YAML that has the same meaning in versions 1.1 and 1.2.
 #[must_use]
 pub fn to_yaml(document: &Map) -> String {
-    yaml::write(document)
+    yaml::write(document, yaml::Numbers::Portable)
 }
 
 /// Writes a typed document as indented JSON.
@@ -238,27 +254,60 @@ pub fn to_json(document: &Map) -> String {
     serde_json::to_string_pretty(document).expect("all names are strings") + "\n"
 }
 
-/// Writes a file from which [`read`] returns exactly these keys and values, all as strings.
+/// Whether a file can have this value both with and without quotes, so that [`read`] returns it as a
+/// string or as JSON. This holds for `false`, `5` and `[1,2]`, but not for `1.10` or `{"a":1}`.
+#[must_use]
+pub fn can_be_unquoted(value: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(value) else { return false };
+    Value::read(value, "").is_ok_and(|json| folders::loads_back("", text, &json))
+}
+
+/// Writes a file from which [`read`] returns exactly these keys and bytes. `entries` has keys, values
+/// and content types, sorted by key.
 ///
 /// # Errors
 /// The format cannot hold one of the keys, or the file would be too large to read.
-pub fn write(format: Writable, keys: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<String, Unwritable> {
-    let mut pairs = Vec::with_capacity(keys.len());
-    for (key, value) in keys {
-        let unfit = |why| Unwritable::Key { key: key.clone(), why };
+pub fn write<'a>(
+    format: Writable,
+    entries: impl IntoIterator<Item = (&'a [u8], &'a [u8], &'a str)>,
+) -> Result<Written, Unwritable> {
+    let (mut pairs, mut values) = (Vec::new(), Vec::new());
+    for (key, value, content_type) in entries {
+        let unfit = |why| Unwritable::Key { key: key.into(), why };
         let name = str::from_utf8(key).map_err(|_| unfit("its name is not UTF-8 text"))?;
-        let value = str::from_utf8(value).map_err(|_| unfit("its value is not UTF-8 text"))?;
+        let text = str::from_utf8(value).map_err(|_| unfit("its value is not UTF-8 text"))?;
         if format == Writable::Env {
-            env::check(name, value).map_err(unfit)?;
+            env::check(name, text).map_err(unfit)?;
         }
-        pairs.push((name, value));
+        pairs.push((name, text));
+        values.push(match Value::read(value, content_type) {
+            Ok(json) if !matches!(&json, Value::Text(it) if it == text) => Some(json),
+            Ok(_) | Err(_) => None,
+        });
     }
+    let items = pairs.iter().zip(&values).map(|(&(key, text), json)| {
+        let json = json.as_ref().filter(|json| folders::loads_back(key, text, json));
+        Item { key, text, json }
+    });
+    let mut items: Vec<_> = items.collect();
     let text = match format {
-        Writable::Json => json::write(&pairs),
-        Writable::Yaml => yaml::write(&folders::nest(&pairs)),
+        Writable::Json => json::write(&items).unwrap_or_else(|| {
+            items.iter_mut().for_each(|it| it.json = None);
+            json::write_export(&items)
+        }),
+        Writable::Yaml => yaml::write(&folders::nest(&items), yaml::Numbers::Verbatim),
         Writable::Env => env::write(&pairs),
     };
-    if text.len() > FILE_MAX { Err(Unwritable::TooLarge) } else { Ok(text) }
+    if text.len() > FILE_MAX {
+        return Err(Unwritable::TooLarge);
+    }
+    let mut quoted = Vec::new();
+    for (item, json) in items.iter().zip(&values) {
+        if format != Writable::Env && json.is_some() && item.json.is_none() {
+            quoted.push(item.key.to_owned());
+        }
+    }
+    Ok(Written { text, quoted })
 }
 
 /// The file's text without byte-order marks, and with LF as its only line ending.

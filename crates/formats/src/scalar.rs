@@ -1,5 +1,6 @@
 //! The types of unquoted scalars.
 
+use api::document::Value;
 use serde::de::IgnoredAny;
 
 use crate::Format;
@@ -8,7 +9,7 @@ pub(crate) enum Scalar {
     /// A number, a Boolean or null, in JSON's spelling.
     Json(String),
     /// A number in YAML 1.2 that may be meant as text, such as the commit hash `1234e56`.
-    AmbiguousNumber(String),
+    AmbiguousNumber,
     Text,
     /// Kept as a string, because parsers disagree about its type, or JSON lacks that type.
     Ambiguous,
@@ -24,15 +25,23 @@ pub(crate) fn resolve(format: Format, text: &str) -> Scalar {
             number(&text.replace('_', "")).map_or(Scalar::Ambiguous, Scalar::Json)
         }
         _ => match number(text).filter(|_| !text.starts_with("0b")) {
-            Some(json)
-                if !text.contains(['.', '+', '-', 'x']) && text.contains(['e', 'E', 'o']) =>
-            {
-                Scalar::AmbiguousNumber(json)
+            Some(_) if !text.contains(['.', '+', '-', 'x']) && text.contains(['e', 'E', 'o']) => {
+                Scalar::AmbiguousNumber
             }
             Some(json) => Scalar::Json(json),
             None if has_type_in_yaml_1_1(text) => Scalar::Ambiguous,
             None => Scalar::Text,
         },
+    }
+}
+
+/// Whether this is a Boolean, null or number of JSON that every client prints as it is written, unlike
+/// `1.10` or an integer above 2^53.
+pub(crate) fn reads_back(text: &str) -> bool {
+    match Value::read(text.as_bytes(), "") {
+        Ok(Value::Null) => text == "null",
+        Ok(Value::Literal(raw)) => text == raw.get(),
+        Ok(Value::Text(_) | Value::List(_) | Value::Map(_)) | Err(_) => false,
     }
 }
 

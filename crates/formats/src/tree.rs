@@ -7,7 +7,7 @@ use api::document::assemble;
 use serde::de::IgnoredAny;
 
 use crate::json::quoted;
-use crate::scalar::{Scalar, resolve};
+use crate::scalar::{Scalar, reads_back, resolve};
 use crate::warnings::{Warning, Warnings};
 use crate::{FILE_MAX, Format, Invalid, Setting};
 
@@ -69,8 +69,10 @@ pub(crate) fn flatten(
         path: Vec::new(),
         origins: HashMap::new(),
         bytes: 0,
+        misread: BTreeSet::new(),
     };
     flattener.add_members(members)?;
+    flattener.check_misread()?;
     if typed && members.iter().any(|it| it.name.contains('/')) {
         check_readable(&flattener.settings)?;
     }
@@ -86,6 +88,13 @@ fn check_readable(settings: &[Setting]) -> Result<(), Invalid> {
     assemble(b"", entries).map(drop).map_err(|why| Invalid(why.to_string()))
 }
 
+/// What is wrong with one member, or with the items of its list.
+#[derive(Default)]
+struct Noted {
+    warnings: BTreeSet<Warning>,
+    is_misread: bool,
+}
+
 struct Flattener<'a> {
     format: Format,
     typed: bool,
@@ -96,35 +105,35 @@ struct Flattener<'a> {
     /// The path and the line of each key.
     origins: HashMap<String, (Vec<&'a str>, usize)>,
     bytes: usize,
+    /// The keys with a value that would very likely be read as something else.
+    misread: BTreeSet<String>,
 }
 
 impl<'a> Flattener<'a> {
     fn add_members(&mut self, members: &'a [Member]) -> Result<(), Invalid> {
-        let has_maps = matches!(self.format, Format::Json | Format::Yaml | Format::Toml);
         for Member { name, line, value } in members {
             self.path.push(name);
+            let mut noted = Noted::default();
             if name.contains('/') && self.path.len() > 1 {
-                self.warn(Some(Warning::NestedSlash));
-            } else if name.contains('/') && self.typed && has_maps {
-                self.warn(Some(Warning::TopLevelSlash));
+                noted.warnings.insert(Warning::NestedSlash);
+            } else if name.contains('/') && self.typed && self.format.has_types() {
+                noted.warnings.insert(Warning::TopLevelSlash);
             }
             match value {
                 Node::Map(inner) if self.is_folder(inner) => self.add_members(inner)?,
                 Node::Text(text) => self.add(text.to_string(), false, *line)?,
                 Node::Bare(text) => {
-                    let (json, warning) = self.scalar(text);
-                    self.warn(warning);
+                    let json = self.scalar(text, &mut noted);
                     let is_json = json.is_some();
                     self.add(json.unwrap_or_else(|| text.to_string()), is_json, *line)?;
                 }
                 Node::Map(_) | Node::List(_) => {
                     let mut json = String::new();
-                    let mut warnings = BTreeSet::new();
-                    self.write_json(value, &mut json, &mut warnings);
-                    self.warn(warnings);
+                    self.write_json(value, &mut json, &mut noted);
                     self.add(json, true, *line)?;
                 }
             }
+            self.record(noted);
             self.path.pop();
         }
         Ok(())
@@ -137,28 +146,33 @@ impl<'a> Flattener<'a> {
     }
 
     /// The JSON of an unquoted scalar, unless it is stored as a string.
-    fn scalar(&self, text: &str) -> (Option<String>, Option<Warning>) {
+    fn scalar(&self, text: &str, noted: &mut Noted) -> Option<String> {
         match resolve(self.format, text) {
-            Scalar::Json(json) if self.typed => (Some(json), None),
-            Scalar::AmbiguousNumber(json) if self.typed => (Some(json), Some(Warning::Misread)),
-            Scalar::Json(_) | Scalar::AmbiguousNumber(_) => (None, Some(Warning::TypeLost)),
-            Scalar::Ambiguous if self.typed && matches!(text, "no" | "No" | "off" | "Off") => {
-                (None, Some(Warning::Misread))
+            Scalar::Json(json) if self.typed || reads_back(text) => return Some(json),
+            Scalar::Json(json) if matches!(&*json, "true" | "false") => noted.is_misread = true,
+            Scalar::AmbiguousNumber if self.typed => noted.is_misread = true,
+            Scalar::Json(_) | Scalar::AmbiguousNumber => {
+                noted.warnings.insert(Warning::TypeLost);
             }
-            Scalar::Ambiguous if self.typed => (None, Some(Warning::AmbiguousType)),
-            Scalar::Ambiguous | Scalar::Text => (None, None),
+            Scalar::Ambiguous if self.typed && matches!(text, "no" | "No" | "off" | "Off") => {
+                noted.is_misread = true;
+            }
+            Scalar::Ambiguous if self.typed => {
+                noted.warnings.insert(Warning::AmbiguousType);
+            }
+            Scalar::Ambiguous | Scalar::Text => {}
         }
+        None
     }
 
-    fn write_json(&self, node: &Node, out: &mut String, warnings: &mut BTreeSet<Warning>) {
+    fn write_json(&self, node: &Node, out: &mut String, noted: &mut Noted) {
         match node {
             Node::Bare(text) if matches!(&**text, "" | "~") => out.push_str("null"),
             Node::Bare(text) if !self.typed && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
                 out.push_str(text);
             }
             Node::Bare(text) => {
-                let (json, warning) = self.scalar(text);
-                warnings.extend(warning);
+                let json = self.scalar(text, noted);
                 out.push_str(&json.unwrap_or_else(|| quoted(text)));
             }
             Node::Text(text) => out.push_str(&quoted(text)),
@@ -166,7 +180,7 @@ impl<'a> Flattener<'a> {
                 out.push('[');
                 for (nth, item) in items.iter().enumerate() {
                     out.push_str(if nth == 0 { "" } else { "," });
-                    self.write_json(item, out, warnings);
+                    self.write_json(item, out, noted);
                 }
                 out.push(']');
             }
@@ -174,17 +188,36 @@ impl<'a> Flattener<'a> {
                 out.push('{');
                 for (nth, member) in members.iter().enumerate() {
                     out.extend([if nth == 0 { "" } else { "," }, &quoted(&member.name), ":"]);
-                    self.write_json(&member.value, out, warnings);
+                    self.write_json(&member.value, out, noted);
                 }
                 out.push('}');
             }
         }
     }
 
-    fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
-        for warning in warnings {
+    fn record(&mut self, noted: Noted) {
+        for warning in noted.warnings {
             self.warnings.add(warning, &self.path.join("/"));
         }
+        if noted.is_misread {
+            self.misread.insert(self.path.join("/"));
+        }
+    }
+
+    /// Names all misread keys, so that one edit suffices.
+    fn check_misread(&self) -> Result<(), Invalid> {
+        if self.misread.is_empty() {
+            return Ok(());
+        }
+        let why = if self.typed {
+            "no and off would be stored as strings, which programs take for true, and 12e34 and 0o17 \
+             as numbers; write false or a decimal number, or add quotes"
+        } else {
+            "True and False would be stored as strings, which programs take for true; use `mmapctl \
+             import`, write true or false, or add quotes"
+        };
+        let keys: Vec<_> = self.misread.iter().map(|key| format!("{key:?}")).collect();
+        Err(Invalid(format!("{}: {why}", keys.join(", "))))
     }
 
     fn add(&mut self, value: String, is_json: bool, line: usize) -> Result<(), Invalid> {

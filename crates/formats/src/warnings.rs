@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Invalid;
-
 /// The most keys that one message names.
 const NAMED_MAX: usize = 5;
 
@@ -11,8 +9,6 @@ const NAMED_MAX: usize = 5;
 pub(crate) enum Warning {
     TypeLost,
     AmbiguousType,
-    /// This one rejects the file.
-    Misread,
     NestedSlash,
     TopLevelSlash,
     EmptyTable,
@@ -24,15 +20,12 @@ impl Warning {
     fn text(self) -> &'static str {
         match self {
             Self::TypeLost => {
-                "numbers, Booleans and nulls may become strings; --typed keeps their types"
+                "values such as 1.10, 0x1F and ~ are stored as strings, to keep their spelling; \
+                 --typed keeps their types"
             }
             Self::AmbiguousType => {
                 "dates and values such as yes, on, 0640 and inf are stored as strings; write true, \
                  false or a decimal number, or add quotes"
-            }
-            Self::Misread => {
-                "no and off would be stored as strings, which programs take for true, and 12e34 and \
-                 0o17 as numbers; write false or a decimal number, or add quotes"
             }
             Self::NestedSlash => "a slash in a name starts a folder; --typed keeps such names",
             Self::TopLevelSlash => "a slash in a top-level name starts a folder",
@@ -52,14 +45,6 @@ pub(crate) struct Warnings(BTreeMap<Warning, BTreeSet<String>>);
 impl Warnings {
     pub(crate) fn add(&mut self, warning: Warning, key: &str) {
         self.0.entry(warning).or_default().insert(key.into());
-    }
-
-    /// Rejects values that would very likely be read as something else. It names all of them, so that
-    /// one edit suffices.
-    pub(crate) fn check(&self) -> Result<(), Invalid> {
-        let Some(keys) = self.0.get(&Warning::Misread) else { return Ok(()) };
-        let keys: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
-        Err(Invalid(format!("{}: {}", keys.join(", "), Warning::Misread.text())))
     }
 
     /// One message for each kind of warning.

@@ -7,8 +7,8 @@ use std::process::Command;
 use api::exported::{Refusal, read_exported};
 use mmapd_formats::Format::{Csv, Env, Json, Properties, Toml, Yaml};
 use mmapd_formats::{
-    DEPTH_MAX, FILE_MAX, Format, Invalid, Options, Setting, Unwritable, Writable,
-    format_unless_export, is_ambiguous, write,
+    DEPTH_MAX, FILE_MAX, Format, Invalid, Options, Setting, Unwritable, Writable, Written,
+    format_unless_export, is_ambiguous,
 };
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -17,6 +17,15 @@ type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn read(format: Format, bytes: &[u8]) -> Result<Vec<Setting>, Invalid> {
     mmapd_formats::read(format, bytes, Options::default()).map(|parsed| parsed.settings)
+}
+
+/// Writes keys that have the type of text.
+fn write(format: Writable, keys: &Keys) -> Result<String, Unwritable> {
+    write_as(format, keys, "text/plain").map(|it| it.text)
+}
+
+fn write_as(format: Writable, keys: &Keys, content_type: &str) -> Result<Written, Unwritable> {
+    mmapd_formats::write(format, keys.iter().map(|(key, value)| (&**key, &**value, content_type)))
 }
 
 fn read_unless_export(
@@ -68,6 +77,44 @@ fn values_keep_their_spelling() {
     {
         reads(Toml, &format!("[a]\nb = {value} # note\n[empty]\n"), &[("a/b", value)]);
     }
+}
+
+#[test]
+fn an_unquoted_value_is_json_if_its_text_reads_back() {
+    let is_json = |format, text: String| read(format, text.as_bytes()).expect(&text)[0].is_json;
+    let kept = ["false", "true", "0", "-12", "0.25", "1e-7"].map(|it| (it, true));
+    let changed = ["1.10", "1.0", "1e3", "-0", "9007199254740993"].map(|it| (it, false));
+    for (value, expected) in kept.into_iter().chain(changed) {
+        assert_eq!(is_json(Json, format!("{{\"a\": {value}}}")), expected, "{value}");
+        assert_eq!(is_json(Yaml, format!("a: {value}")), expected, "{value}");
+        assert_eq!(is_json(Toml, format!("a = {value}")), expected, "{value}");
+        assert!(!is_json(Yaml, format!("a: '{value}'")));
+        assert!(!is_json(Env, format!("a={value}")) && !is_json(Properties, format!("a={value}")));
+        assert!(!is_json(Csv, format!("key,value\na,{value}")));
+    }
+    assert!(is_json(Yaml, "a: null".into()) && !is_json(Yaml, "a: ~".into()));
+    rejects(Yaml, "a: False\nb: [TRUE]\nc: 'False'\n", r#""a", "b": True and False"#);
+    rejects(Yaml, "a: True\n", "`mmapctl import`");
+}
+
+#[test]
+fn json_is_written_as_such_unless_it_would_load_back_differently() {
+    let stored = keys(&[
+        ("a", "false"),
+        ("b", "1e3"),
+        ("c", "[1,null]"),
+        ("d", "[1, 2]"),
+        ("e", r#"{"f":1}"#),
+        ("g", r#""h""#),
+        ("i", "invalid"),
+    ]);
+    let written = write_as(Writable::Yaml, &stored, "application/json").expect("text fits");
+    assert!(written.text.starts_with("a: false\nb: 1e3\nc:\n  - 1\n  - null\nd: \"[1, 2]\"\n"));
+    assert_eq!(written.quoted, ["d", "e", "g"]);
+    // Nested, the first would be an export. The second resembles one in any form.
+    let json = |pairs| write_as(Writable::Json, &keys(pairs), "").expect("text fits");
+    assert!(json(&[("a/ttl", "5"), ("a/value", "false")]).text.contains(r#""a/value": false"#));
+    assert_eq!(json(&[("key", "a"), ("value", "false")]).quoted, ["value"]);
 }
 
 #[test]
@@ -362,6 +409,15 @@ fn any_keys() -> impl Strategy<Value = Keys> {
     prop::collection::btree_map(key, text().prop_map(String::into_bytes), 1..5)
 }
 
+/// The same keys with values that are mostly JSON.
+fn any_json_keys() -> impl Strategy<Value = Keys> {
+    let values =
+        r#"false null 0 1.10 1e-7 1E3 [] {} [1e3,~] [1e3,{"<<":[]},"no"] {"value":"a"} "a" a key"#;
+    let values: Vec<_> = values.split(' ').chain([" 1", "[1, 2]"]).map(Vec::from).collect();
+    (any_keys(), prop::collection::vec(prop::sample::select(values), 4))
+        .prop_map(|(keys, values)| keys.into_keys().zip(values).collect())
+}
+
 fn config(cases: u32) -> ProptestConfig {
     let rng_seed = RngSeed::Fixed(1);
     ProptestConfig { cases, rng_seed, failure_persistence: None, ..ProptestConfig::default() }
@@ -378,6 +434,22 @@ proptest! {
         let yaml = write(Writable::Yaml, &keys).expect("text fits");
         let settings = read_unless_export(Some(Yaml), yaml.as_bytes()).expect(&yaml);
         prop_assert_eq!(&keys_of(settings.expect(&yaml)), &keys, "{}", yaml);
+    }
+
+    #[test]
+    fn json_values_load_back_to_the_same_bytes_and_types(keys in any_json_keys()) {
+        for (to, from) in [(Writable::Json, Json), (Writable::Yaml, Yaml)] {
+            let Written { text, quoted } = write_as(to, &keys, "application/json").expect("text fits");
+            let settings = read(from, text.as_bytes()).expect(&text);
+            for it in &settings {
+                let is_json = mmapd_formats::can_be_unquoted(it.value.as_bytes());
+                prop_assert_eq!(it.is_json, is_json && !quoted.contains(&it.key), "{}", text);
+            }
+            prop_assert_eq!(&keys_of(settings), &keys, "{}", text);
+            if from == Json {
+                prop_assert_eq!(&detected(&text).expect(&text), &keys, "{}", text);
+            }
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn ambiguous_scalars_stay_strings_with_a_warning() {
 #[test]
 fn a_plain_read_warns_where_a_typed_one_differs() {
     for (format, text, plain, key, typed) in [
-        (Json, r#"{"a": false}"#, r#"{"a":"false"}"#, "a", r#"{"a":false}"#),
+        (Json, r#"{"a": 1.10}"#, r#"{"a":"1.10"}"#, "a", r#"{"a":1.10}"#),
         (
             Yaml,
             "a: {z/b: x, c: x}",

@@ -200,7 +200,7 @@ fn ignored_files_are_skipped_and_excluded_keys_are_never_pruned() {
     has(&ctl.fails(&apply(&dir.join("cache"), &exclude)).1, "cache: git ignores");
     ctl.says(&["put", "app/old.env", "SECRET"]);
     let all = ctl.run(&apply(dir, &["--prune"]));
-    has(&text(&all.stderr), "skipping what git ignores: .env, alias, cache, local");
+    has(&text(&all.stderr), r#"skipping what git ignores: ".env", "alias", "cache", "local"#);
     has(&text(&all.stdout), "skip app/old.env (excluded)");
     assert_eq!(ctl.says(&["ls", "app/.env", "-o=raw"]), "");
     let included = ["--exclude=!.env", "--exclude=!alias", "--exclude=!cache", "--exclude=!local"];
@@ -211,7 +211,10 @@ fn ignored_files_are_skipped_and_excluded_keys_are_never_pruned() {
     ctl.says(&apply(dir, &["--prune", "--check"]));
     // A generated file must not go stale.
     write(dir, "cache/a", "NEWER");
-    has(&ctl.fails(&apply(dir, &[])).1, "differ from their keys: cache/a; nothing was changed");
+    has(
+        &ctl.fails(&apply(dir, &[])).1,
+        r#"differ from their keys: "cache/a"; nothing was changed"#,
+    );
     ctl.says(&apply(dir, &["--gitignore", "--check"]));
     ctl.says(&["apply", dir.join("cache").to_str().expect("text"), "--prefix=app/cache"]);
     assert_eq!(ctl.says(&["get", "app/cache/a"]), "NEWER");

@@ -37,7 +37,7 @@ fn a_file_comes_back_with_its_types() {
     });
     for command in ["import", "apply --typed", "load --typed --overwrite"] {
         assert_eq!(ctl.fails(&["export", "app"]).0, NOT_FOUND);
-        has(&store(&ctl, "load", file.to_string()), r#""debug", "proxy": numbers"#);
+        store(&ctl, "load --format=env", "debug=false");
         assert_eq!(exported(&ctl)["debug"], "false");
         assert_eq!(feed(&ctl, "import --check", file.to_string()).status.code(), FAILURE);
         assert_eq!(store(&ctl, command, file.to_string()), "");
@@ -47,12 +47,86 @@ fn a_file_comes_back_with_its_types() {
         ctl.says(&["del", "--prefix=app/"]);
     }
     store(&ctl, "import", file.to_string());
-    let plain = ctl.run(&["ls", "app", "--format=json"]);
-    has(&text(&plain.stdout), r#""debug": "false""#);
-    has(&text(&plain.stderr), "--typed");
-    has(&store(&ctl, "apply --format=yaml", "debug: secret"), r#""app/debug": the type is JSON"#);
+    has(&store(&ctl, "apply --format=env", "debug=secret"), r#""app/debug": the type is JSON"#);
     let (code, why) = ctl.fails(&["export", "app"]);
     assert!(code == FAILURE && why.contains("app/debug") && !why.contains("secret"), "{why}");
+}
+
+#[test]
+fn apply_load_and_ls_keep_booleans_nulls_and_numbers() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let yaml = "debug: false\nproxy: null\ndb: {port: 5432, pin: '1234', hosts: [a]}\n";
+    let file =
+        json!({"debug": false, "proxy": null, "db": {"port": 5432, "pin": "1234", "hosts": ["a"]}});
+    for command in ["apply", "load"] {
+        let rejected = feed(&ctl, &format!("{command} --format=yaml"), "a: 1\ndebug: False\n");
+        assert_eq!(rejected.status.code(), FAILURE);
+        has(&text(&rejected.stderr), "mmapctl import");
+        assert_eq!(ctl.fails(&["export", "app"]).0, NOT_FOUND);
+
+        assert_eq!(store(&ctl, &format!("{command} --format=yaml"), yaml), "");
+        store(&ctl, "import --check --format=yaml", yaml);
+        assert_eq!(ctl.json(&["ls", "app", "--format=json"]), file);
+        for format in ["--format=json", "--format=yaml"] {
+            let listed = ctl.says(&["ls", "app", format]);
+            ctl.says(&["del", "--prefix=app/"]);
+            assert_eq!(store(&ctl, &format!("{command} {format}"), listed), "");
+            assert_eq!(exported(&ctl), file);
+        }
+        ctl.says(&["del", "--prefix=app/"]);
+    }
+}
+
+#[test]
+fn keys_that_were_stored_as_text_get_their_types_once() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let file = json!({"debug": false, "port": 1}).to_string();
+    let as_text = json!({"debug": "false", "port": "1"});
+    for command in ["apply --prune", "load --overwrite"] {
+        store(&ctl, command, as_text.to_string());
+        has(&store(&ctl, "load", &file), r#""app/debug", "app/port": stored with another type"#);
+        assert_eq!(feed(&ctl, "apply --check", &file).status.code(), FAILURE);
+        assert_eq!(exported(&ctl), as_text);
+
+        assert_eq!(store(&ctl, command, &file), "");
+        assert_eq!(exported(&ctl).to_string(), file);
+        store(&ctl, "apply --check", &file);
+        assert_eq!(store(&ctl, "load", &file), "");
+        // An env file and the output of `mmapd export` do not state types.
+        store(&ctl, &format!("{command} --format=env"), "debug=false\nport=1");
+        store(&ctl, command, "{\n\"debug\":\"false\",\n\"port\":\"1\"\n}\n");
+        assert_eq!(exported(&ctl).to_string(), file);
+    }
+    store(&ctl, "apply --format=yaml", "debug: auto\nport: 1.10");
+    assert_eq!(exported(&ctl), json!({"debug": "auto", "port": "1.10"}));
+}
+
+#[test]
+fn the_output_of_ls_changes_nothing_when_it_is_applied() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    store(&ctl, "import --format=yaml", "a: 1.10\nb: 1.0e-3\nc: {x/y: 1}\nd: 'true'\ne: true");
+    ctl.says(&["put", "app/f", "false"]);
+    ctl.says(&["put", "app/g", "[1, 2]"]);
+    for format in ["--format=json", "--format=yaml"] {
+        let listed = ctl.run(&["ls", "app", format]);
+        has(&text(&listed.stderr), r#"warning: "app/c", "app/g": this JSON"#);
+        store(&ctl, &format!("apply --check --prune {format}"), listed.stdout);
+    }
+}
+
+#[test]
+fn load_works_with_a_low_limit_of_operations() {
+    let cluster = Cluster::start(1, "limits.txn_operations = 16");
+    let ctl = Ctl::of(&cluster);
+    // A configuration file, and an export.
+    for value in [json!(1), json!("a")] {
+        let file: Json = (0..150).map(|nth| (format!("k{nth}"), value.clone())).collect();
+        store(&ctl, "load --overwrite", file.to_string());
+        assert_eq!(exported(&ctl), file);
+    }
 }
 
 #[tokio::test]

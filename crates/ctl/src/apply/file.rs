@@ -7,13 +7,14 @@ use indicatif::ProgressBar;
 
 use super::source::Wanted;
 use crate::key_file::{KeyFile, Options, failure};
+use crate::retyping::Retyping;
 use crate::{Failure, show};
 
 /// The values of the file's keys, by their names without the prefix.
 pub(super) fn read(
     path: &Path,
     options: Options<'_>,
-) -> Result<BTreeMap<Vec<u8>, Wanted>, Failure> {
+) -> Result<(BTreeMap<Vec<u8>, Wanted>, Retyping), Failure> {
     let file = KeyFile::open(path, options)?;
     // A failed export leaves an empty file, which must not pass `--check`.
     if file.summary.keys == 0 {
@@ -28,6 +29,7 @@ pub(super) fn read(
             "read the object as one key and its value; --format json makes each field a key",
         );
     }
+    let retyping = file.retyping();
     let mut keys = BTreeMap::new();
     file.for_each(&ProgressBar::hidden(), &mut |it| {
         let name = it.key.get(options.prefix.len()..).unwrap_or_default();
@@ -38,5 +40,5 @@ pub(super) fn read(
         let wanted = Wanted { value: it.value.into(), content_type: it.content_type };
         keys.insert(name.to_vec(), wanted).map_or(Ok(()), |_| unfit("occurs twice"))
     })?;
-    Ok(keys)
+    Ok((keys, retyping))
 }

@@ -30,8 +30,8 @@ pub(super) struct Filter {
     git: IncrementalIgnore,
     /// The directory's path in the working tree.
     base: PathBuf,
-    /// `--gitignore` was given.
-    is_strict: bool,
+    /// `--gitignore` was given, so an ignored given path and an invalid rule are errors.
+    has_gitignore_option: bool,
     /// False if git ignores the given path itself, which the user then wants whole.
     skips_ignored: bool,
 }
@@ -62,15 +62,15 @@ impl Filter {
             patterns: patterns.build().map_err(invalid)?,
             git: git.build_matchers().pop().expect("one matcher for each root"),
             base: root.iter().skip(top.iter().count()).collect(),
-            is_strict: options.gitignore,
+            has_gitignore_option: options.gitignore,
             skips_ignored: true,
         })
     }
 
-    /// Checks the path that the user gave, and returns whether git ignores it.
-    pub(super) fn begin_at(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
+    /// Returns whether git ignores the path that the user gave. If so, git's rules skip nothing.
+    pub(super) fn check_given_path(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
         let is_ignored = self.is_ignored(path, is_dir)?;
-        if is_ignored && self.is_strict {
+        if is_ignored && self.has_gitignore_option {
             return Err(io::Error::other("git ignores this path; omit --gitignore"));
         }
         self.skips_ignored = !is_ignored;
@@ -102,7 +102,7 @@ impl Filter {
     pub(super) fn is_ignored(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
         let path: PathBuf = self.base.iter().chain(path).collect();
         match self.git.matched_with_errors(path, is_dir) {
-            (_, Some(error)) if self.is_strict => {
+            (_, Some(error)) if self.has_gitignore_option => {
                 Err(io::Error::other(show::text(error.to_string().as_bytes())))
             }
             (matched, _) => Ok(matched.is_ignore()),

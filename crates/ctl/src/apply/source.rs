@@ -17,7 +17,7 @@ use crate::{Failure, show};
 /// What a key should hold.
 pub(super) struct Wanted {
     pub(super) value: Bytes,
-    /// The content type if the key is new, or the write is typed.
+    /// The content type if the key is new, or the file changes its type.
     pub(super) content_type: String,
 }
 
@@ -52,7 +52,10 @@ impl Source {
             ancestors: vec![root.clone()],
             root,
         };
-        source.filter.begin_at(Path::new(""), true).map_err(|error| failure(dir, &error))?;
+        source
+            .filter
+            .check_given_path(Path::new(""), true)
+            .map_err(|error| failure(dir, &error))?;
         source.directory(dir, b"")?;
         Ok(source)
     }
@@ -77,7 +80,7 @@ impl Source {
         };
         source.files.retain(|key, _| !source.filter.matches_pattern(as_path(key), false));
         if let Some(name) = real.as_deref().and_then(Path::file_name)
-            && source.filter.begin_at(Path::new(name), false).map_err(failed)?
+            && source.filter.check_given_path(Path::new(name), false).map_err(failed)?
         {
             source.ignored.insert(name.as_bytes().to_vec());
         }

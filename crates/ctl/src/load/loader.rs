@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 use super::{Counts, Load};
 use crate::key_file::KeyFile;
 use crate::plan::{self, Change};
+use crate::retyping::Retyping;
 use crate::revisions::Revisions;
 use crate::shape::FileShape;
 use crate::{Failure, Output, show};
-use api::document::Kind;
 use api::exported::Exported;
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
 
@@ -45,6 +45,11 @@ pub(super) struct Loader<'a> {
     pub(super) counts: Counts,
     /// Whether to print each key that would be written.
     pub(super) lists_keys: bool,
+    pub(super) retyping: Retyping,
+    /// The keys that have the file's bytes with another type, and stay so without `--overwrite`.
+    pub(super) mistyped: Vec<Vec<u8>>,
+    /// The most reads in a transaction. It is learned from the server's rejection.
+    pub(super) reads_max: usize,
     /// The revisions of the confirmed writes.
     pub(super) revisions: Revisions,
 }
@@ -102,16 +107,29 @@ impl Loader<'_> {
         Ok(())
     }
 
+    /// Without `--typed`, another type alone is no conflict, so a file that was loaded as text can be
+    /// loaded again.
     fn is_unchanged(&self, key: &Exported, stored: &Entry) -> bool {
-        stored.value == key.value
-            && (!self.options.typed
-                || Kind::of(&stored.content_type) == Kind::of(&key.content_type))
+        let compares_types = self.options.typed || self.options.overwrite;
+        stored.value == key.value && !(compares_types && self.changes_type(key, stored))
+    }
+
+    fn changes_type(&self, key: &Exported, stored: &Entry) -> bool {
+        self.retyping.applies(&key.value, &key.content_type, stored)
+    }
+
+    /// For a key that is left unchanged.
+    fn note_type(&mut self, key: &Exported, stored: &Entry) {
+        if self.changes_type(key, stored) {
+            self.mistyped.push(key.key.clone());
+        }
     }
 
     /// Returns `false`, and writes nothing, if the changes do not fit in one transaction.
     async fn write_atomically(&mut self, settings: &[Exported]) -> Result<bool, Failure> {
         let start = Instant::now();
         loop {
+            self.mistyped.clear();
             let (changes, differing) = self.compare(settings).await.map_err(Failure::of_read)?;
             if !plan::fits_default_size(&changes) {
                 break;
@@ -134,20 +152,23 @@ impl Loader<'_> {
             differing.into_iter().for_each(|key| self.differs(key));
             return Ok(true);
         }
+        self.mistyped.clear();
         show::aside("warning: the changes exceed one transaction, so they are not atomic");
         Ok(false)
     }
 
     /// Returns the changes to make, and the keys that keep another value.
     async fn compare<'k>(
-        &self,
+        &mut self,
         settings: &'k [Exported],
     ) -> Result<(Vec<Change>, Vec<&'k [u8]>), Error> {
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
         for chunk in settings.chunks(BATCH) {
             for (setting, stored) in chunk.iter().zip(self.read(chunk.iter()).await?) {
                 match &stored {
-                    Some(stored) if self.is_unchanged(setting, stored) => {}
+                    Some(stored) if self.is_unchanged(setting, stored) => {
+                        self.note_type(setting, stored)
+                    }
                     Some(_) if !self.options.overwrite => differing.push(&*setting.key),
                     Some(_) | None => {
                         let Exported { key, value, content_type, .. } = setting.clone();
@@ -172,6 +193,7 @@ impl Loader<'_> {
                 let when = match found {
                     None => If::Absent,
                     Some(entry) if self.is_unchanged(key, &entry) => {
+                        self.note_type(key, &entry);
                         let was_sent = pending.was_sent;
                         let counts = &mut self.counts;
                         *(if was_sent { &mut counts.written } else { &mut counts.unchanged }) += 1;
@@ -217,8 +239,7 @@ impl Loader<'_> {
                     }
                     // Another client has just written the key.
                     Some(Done::Refused(problem))
-                        if problem.code == "precondition-failed"
-                            && !crate::fence_signs::has_rejected(&problem) => {}
+                        if problem.code == "precondition-failed" && !problem.is_fenced() => {}
                     Some(Done::Refused(problem)) => {
                         pending.was_sent |= problem.outcome == Outcome::Unknown;
                         let error = Error::Refused(problem);
@@ -248,20 +269,37 @@ impl Loader<'_> {
 
     /// Reads the current entries of these keys.
     async fn read(
-        &self,
-        keys: impl Iterator<Item = &Exported> + Clone,
+        &mut self,
+        keys: impl Iterator<Item = &Exported>,
     ) -> Result<Vec<Option<Entry>>, Error> {
-        let names = keys.map(|it| &it.key);
-        let request = names.clone().fold(self.client.txn(), |txn, key| txn.then(Op::get(key)));
+        let keys: Vec<_> = keys.map(|it| &*it.key).collect();
         let mut found = Vec::new();
-        for (result, key) in request.commit().await?.results.into_iter().zip(names) {
-            found.push(match result {
+        while found.len() < keys.len() {
+            let left = &keys[found.len()..];
+            let next = &left[..left.len().min(self.reads_max)];
+            match self.read_at_once(next).await {
+                Err(error) if next.len() > 1 && plan::is_too_large(&error) => {
+                    self.reads_max = next.len() / 2;
+                }
+                entries => found.extend(entries?),
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns one result for each key.
+    async fn read_at_once(&self, keys: &[&[u8]]) -> Result<Vec<Option<Entry>>, Error> {
+        let request = keys.iter().fold(self.client.txn(), |txn, key| txn.then(Op::get(key)));
+        let mut results = request.commit().await?.results.into_iter();
+        let mut found = Vec::new();
+        for key in keys {
+            found.push(match results.next() {
                 // The value did not fit in the response.
-                OpResult::Get { items, more: true } if items.is_empty() => {
+                Some(OpResult::Get { items, more: true }) if items.is_empty() => {
                     self.client.get(key).await?
                 }
-                OpResult::Get { items, .. } => items.into_iter().next(),
-                OpResult::Put(_) | OpResult::Delete { .. } | OpResult::Lease(_) => {
+                Some(OpResult::Get { items, .. }) => items.into_iter().next(),
+                Some(OpResult::Put(_) | OpResult::Delete { .. } | OpResult::Lease(_)) | None => {
                     return Err(Error::Unexpected("the response to a read".into()));
                 }
             });

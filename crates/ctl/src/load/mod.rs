@@ -17,8 +17,7 @@ use loader::Loader;
 
 /// The supported formats, for `--help`.
 const HELP: &str = "\
-For configuration files, use `mmapctl import`. This command reads the same formats, but without
---typed it stores numbers, Booleans and nulls as strings.
+This command reads exports, and the same configuration files as `mmapctl import`.
 
 Without --format, exports are recognized first, and may have any size: JSON records with `key` and
 `value`, one after the other or in an array, or the output of
@@ -43,7 +42,7 @@ pub struct Load {
     prefix: Option<Bytes>,
     #[command(flatten)]
     format: FormatArgs,
-    /// Keep the types of a file's settings, as `mmapctl import` does.
+    /// Read the file as `mmapctl import` does, instead of keeping the spelling of its values.
     #[arg(long)]
     typed: bool,
     /// Overwrite existing keys; by default they keep their values.
@@ -86,16 +85,23 @@ impl Load {
             timeout: common.timeout(),
             counts,
             lists_keys,
+            retyping: file.retyping(),
+            mistyped: Vec::new(),
+            reads_max: usize::MAX,
             revisions: Revisions::default(),
         };
         let loaded = block_in_place(|| loader.load(file, &bar));
         bar.finish_and_clear();
-        let Loader { counts, revisions, .. } = loader;
+        let Loader { counts, revisions, mistyped, .. } = loader;
         if let Err(failure) = loaded {
             show::aside(&format!("{}; the same command continues", counts.said(self.dry_run)));
             advice::offer_undo(common.output, &revisions)?;
             return Err(failure);
         }
+        show::warn_about(
+            mistyped,
+            "stored with another type, such as \"false\" for false; --overwrite corrects it",
+        );
         if counts.flagged > 0 {
             show::aside(&format!(
                 "{} had Consul flags, which mmapd does not store",

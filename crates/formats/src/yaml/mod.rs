@@ -9,7 +9,7 @@ use std::rc::Rc;
 use crate::tree::{Member, Node};
 use crate::{DEPTH_MAX, FILE_MAX, Invalid};
 use events::{Event, Events, Kind};
-pub(crate) use writer::write;
+pub(crate) use writer::{Numbers, write};
 
 /// What a node adds to the size of an alias, in addition to its text.
 const NODE_BYTES: usize = 16;

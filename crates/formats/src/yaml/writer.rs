@@ -7,14 +7,23 @@ use api::document::{Map, Value};
 /// YAML limits a name without the `?` indicator to 1024 characters.
 const NAME_MAX: usize = 1000;
 
-pub(crate) fn write(document: &Map) -> String {
+/// How to write a number with an exponent.
+#[derive(Clone, Copy)]
+pub(crate) enum Numbers {
+    /// So that YAML 1.1 reads it as a number too.
+    Portable,
+    /// So that it loads back as the same bytes.
+    Verbatim,
+}
+
+pub(crate) fn write(document: &Map, numbers: Numbers) -> String {
     let mut out = String::from(if document.is_empty() { "{}\n" } else { "" });
-    write_map(document, "", "", &mut out);
+    write_map(document, "", "", numbers, &mut out);
     out
 }
 
 /// `start` takes the place of the first line's indentation.
-fn write_map(map: &Map, start: &str, indent: &str, out: &mut String) {
+fn write_map(map: &Map, start: &str, indent: &str, numbers: Numbers, out: &mut String) {
     for (nth, (name, value)) in map.iter().enumerate() {
         out.push_str(if nth == 0 { start } else { indent });
         let name = scalar(name);
@@ -24,23 +33,26 @@ fn write_map(map: &Map, start: &str, indent: &str, out: &mut String) {
             out.extend([&name, ":"]);
         }
         let indent = format!("{indent}  ");
-        write_value(value, &format!("\n{indent}"), &indent, out);
+        write_value(value, &format!("\n{indent}"), &indent, numbers, out);
     }
 }
 
 /// Continues a line after its `:` or `-`. `start` precedes the first item of a map or a list.
-fn write_value(value: &Value, start: &str, indent: &str, out: &mut String) {
+fn write_value(value: &Value, start: &str, indent: &str, numbers: Numbers, out: &mut String) {
     match value {
         Value::Null => out.push_str(" null\n"),
-        Value::Literal(raw) => out.extend([" ", &literal(raw.get()), "\n"]),
+        Value::Literal(raw) => match numbers {
+            Numbers::Portable => out.extend([" ", &literal(raw.get()), "\n"]),
+            Numbers::Verbatim => out.extend([" ", raw.get(), "\n"]),
+        },
         Value::Text(text) => out.extend([" ", &scalar(text), "\n"]),
         Value::Map(map) if map.is_empty() => out.push_str(" {}\n"),
         Value::List(items) if items.is_empty() => out.push_str(" []\n"),
-        Value::Map(map) => write_map(map, start, indent, out),
+        Value::Map(map) => write_map(map, start, indent, numbers, out),
         Value::List(items) => {
             for (nth, item) in items.iter().enumerate() {
                 out.extend([if nth == 0 { start } else { indent }, "-"]);
-                write_value(item, " ", &format!("{indent}  "), out);
+                write_value(item, " ", &format!("{indent}  "), numbers, out);
             }
         }
     }

@@ -1,0 +1,64 @@
+//! Decides whether an existing key takes the content type that a file gives it.
+
+use api::document::{Kind, Value};
+use client::Entry;
+
+/// How much a file says about the types of its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retyping {
+    /// Nothing, as a directory, an export, or an env, properties or CSV file.
+    Never,
+    /// JSON, YAML or TOML whose values keep their spelling. It tells `false` from `"false"`, but must
+    /// give `1.10` and a JSON document as strings.
+    WhereStated,
+    /// A typed read gives each value its type.
+    Always,
+}
+
+impl Retyping {
+    /// `value` and `content_type` are those of the file.
+    pub(super) fn applies(self, value: &[u8], content_type: &str, stored: &Entry) -> bool {
+        match (self, Kind::of(&stored.content_type), Kind::of(content_type)) {
+            (Self::Always, old, new) => old != new,
+            (Self::WhereStated, Kind::Text, Kind::Json) => true,
+            (Self::WhereStated, Kind::Json, Kind::Text) => {
+                match Value::read(value, &stored.content_type) {
+                    Err(_) => true,
+                    Ok(_) if formats::can_be_unquoted(value) => true,
+                    // As JSON, a version that goes from 3.9 to 3.10 would be read as 3.1.
+                    Ok(Value::Literal(_)) => value != stored.value,
+                    Ok(Value::Null | Value::Text(_) | Value::List(_) | Value::Map(_)) => false,
+                }
+            }
+            // A key without a type is read as JSON if it parses.
+            (Self::WhereStated | Self::Never, ..) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::new_entry;
+
+    #[test]
+    fn a_key_changes_its_type_only_where_the_file_states_one() {
+        let [json, text, none] = ["application/json", "text/plain", "application/octet-stream"];
+        for (old, old_type, new, new_type, changes) in [
+            ("false", text, "false", json, true),
+            ("false", none, "false", json, false),
+            ("false", none, "false", text, false),
+            ("1234", json, "1234", text, true),
+            ("1234", json, "auto", text, true),
+            ("3.9", json, "3.10", text, true),
+            ("3.10", json, "3.10", text, false),
+            ("{\"a\":1}", json, "{\"a\":2}", text, false),
+            ("a: 1", "application/yaml", "a: 2", text, false),
+        ] {
+            let stored = new_entry("k".into(), old.into(), old_type.into());
+            let applies = |it: Retyping| it.applies(new.as_bytes(), new_type, &stored);
+            assert_eq!(applies(Retyping::WhereStated), changes, "{old} ({old_type}) to {new}");
+            assert!(!applies(Retyping::Never));
+        }
+    }
+}
