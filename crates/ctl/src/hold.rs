@@ -258,8 +258,8 @@ impl Run {
         fence.push(format!(":{}", guard.lock().token));
         let cluster = guard.fenced().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let mut variables = vec![
-            (super::fence_signs::VARIABLE, fence),
-            (super::fence_signs::CLUSTER_VARIABLE, cluster.into()),
+            (super::exit::FENCE_VARIABLE, fence),
+            (super::fence::CLUSTER_VARIABLE, cluster.into()),
         ];
         variables.extend(self.once_per.as_ref().map(|it| ("MMAPD_PERIOD", (&it.name).into())));
         let limits = |it: Deadlines| Limits { terminate: it.shutdown, kill: it.expiry };
