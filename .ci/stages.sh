@@ -282,11 +282,11 @@ with_clients() {
 run_client_tests() (
     cd "$1"
     # Further arguments name the tests to leave out.
-    local name node_options=() selected=test
+    local name left_out='' selected=test
     for name in "${@:2}"; do
-        if [[ $name == test_* ]]; then selected+=" and not $name"; else node_options+=("--test-skip-pattern=^$name\$"); fi
+        if [[ $name == test_* ]]; then selected+=" and not $name"; else left_out+="(?!$name\$)"; fi
     done
-    with_clients node --test --test-reporter=spec "${node_options[@]}" ./*.test.js
+    with_clients node --test --test-reporter=spec "--test-name-pattern=^$left_out" ./*.test.js
     with_clients pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
 )
 

@@ -65,6 +65,10 @@ class Item:
     def impls(self) -> list["Item"]:
         return self.items(self.inner["impls"]) if self.kind in ("struct", "enum") else []
 
+    def implemented_types(self) -> list["Item"]:
+        """The client's types in the header of a trait implementation."""
+        return self.normalize([self.inner["trait"], self.inner["for"]]).own_types if self.kind == "impl" else []
+
     def layout(self) -> tuple[str, list[int | None], bool]:
         """The form of a type or variant, its fields or variants, and whether some of those are private."""
         match self.inner:
@@ -169,6 +173,7 @@ def compare(released: Item, current: Item) -> list[tuple[str, str]]:
     changes = []
     seen = set()
     queue = [(CLIENT, released, current)]
+    removed_types = {item.id for name, item in released.children().items() if name not in current.children()}
     while queue:
         path, old, new = queue.pop(0)
         if (old.id, new.id) in seen:
@@ -189,7 +194,8 @@ def compare(released: Item, current: Item) -> list[tuple[str, str]]:
             child_path = f"{path}::{key.splitlines()[0]}"
             if key in new_children:
                 queue.append((child_path, child, new_children[key]))
-            else:
+            # A conversion disappears with the other type, whose removal is reported itself.
+            elif not any(own.id in removed_types for own in child.implemented_types()):
                 changes.append((child_path, "was removed"))
     for crate in CRATES:
         count = sum(owner == crate for (owner, _), _ in seen)
