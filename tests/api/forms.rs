@@ -533,7 +533,7 @@ fn misleading_permissions_and_invalid_token_names_are_reported() {
     for (right, why) in [
         ("verbs = ['read'], prefix = 'billing/*'", "not a wildcard; prefix = \"billing/\""),
         ("verbs = ['read'], key = '*'", "not a wildcard; prefix = \"\""),
-        ("verbs = ['operate'], prefix = 'a/'", "operate applies to the whole cluster"),
+        ("verbs = ['observe'], prefix = 'a/'", "observe applies to the whole cluster"),
     ] {
         let role = format!("[[roles]]\nname = 'r'\nrights = [{{ {right} }}]");
         fs::write(dir.join("tokens"), role).unwrap();

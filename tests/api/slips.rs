@@ -139,9 +139,20 @@ fn a_command_of_the_other_program_gets_its_name() {
 fn a_variable_that_would_leave_data_elsewhere_or_unprotected_stops_the_start() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path();
-    for name in ["MMAPD_DB", "MMAPD_CONFIG", "MMAPD_TOKENS", "MMAPD_ENCRYPT_TO"] {
+    for name in [
+        "MMAPD_DB",
+        "MMAPD_CONFIG",
+        "MMAPD_TOKENS",
+        "MMAPD_ENCRYPT_TO",
+        "MMAPD_JOIN",
+        "MMAPD_HOLD_UPGRADE",
+        "MMAPD_DATA_DIR",
+        "mmapd_storage__db",
+    ] {
         for mode in ["--port=0", "--check-config"] {
-            expect(&output(dir, &[mode], &[(name, "x")]), 78, &[], &[name, "remove it"]);
+            let rejected = output(dir, &[mode], &[(name, "x")]);
+            expect(&rejected, 78, &[], &[name, "remove it"]);
+            assert!(!String::from_utf8_lossy(&rejected.stderr).contains("warning"), "{rejected:?}");
         }
         expect(&output(dir, &["--check-config"], &[(name, "")]), 0, &[], &[]);
     }
@@ -150,8 +161,37 @@ fn a_variable_that_would_leave_data_elsewhere_or_unprotected_stops_the_start() {
     let given = ["--check-config", "--config=node.toml", "--db=x"];
     let harmless = ["MMAPD_DB", "MMAPD_CONFIG", "MMAPD_VERSION", "MMAPD_URL"].map(|it| (it, "x"));
     expect(&output(dir, &given, &harmless), 0, &["is valid"], &[]);
+    let here = dir.canonicalize().unwrap();
+    expect(
+        &output(dir, &["--check-config"], &[("MMAPD_DATA_DIR", here.to_str().unwrap())]),
+        0,
+        &[],
+        &[],
+    );
+    // The image sets this path, so it does not show that the user knows the variable's name.
+    let in_image = [("MMAPD_STORAGE__DB", "/var/lib/mmapd/db.mmapd"), ("MMAPD_DB", "/data/db")];
+    expect(&output(dir, &["--check-config"], &in_image), 78, &[], &["MMAPD_DB has no effect"]);
     run_with(dir, &[]);
     expect(&output(dir, &["export"], &[("MMAPD_DB", "x")]), 0, &["{}"], &[]);
+}
+
+#[test]
+fn a_prefix_that_would_not_limit_a_permission_stops_the_start() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    run_with(dir, &[]);
+    let env = [("MMAPD_AUTH__TOKENS", "tokens")];
+    for (right, code) in [
+        ("verbs = ['read', 'backup'], prefix = 'team/'", 78),
+        ("verbs = ['operate'], key_b64 = 'YQ=='", 78),
+        ("verbs = ['backup', 'operate'], prefix = ''", 0),
+    ] {
+        fs::write(dir.join("tokens"), format!("[[roles]]\nname = 'r'\nrights = [{{ {right} }}]"))
+            .unwrap();
+        let parts: &[&str] = if code == 0 { &[] } else { &["role \"r\"", "whole cluster"] };
+        expect(&output(dir, &["--check-config"], &env), code, &[], parts);
+        expect(&output(dir, &["export"], &env), 0, &["{}"], &[]);
+    }
 }
 
 #[test]
@@ -161,7 +201,7 @@ fn an_export_needs_the_log() {
     run_with(dir, &[]);
     let paths = ["--db=data/db.mmapd", "--log=none"];
     let said = output(dir, &[&["export"][..], &paths].concat(), &[]);
-    expect(&said, 1, &[], &["has no log", "nothing was exported"]);
+    expect(&said, 1, &[], &["has no log", "`mmapd dump --db-only`"]);
     assert_eq!(said.stdout, b"");
     expect(&output(dir, &[&["dump", "--db-only"][..], &paths].concat(), &[]), 0, &[], &[]);
 }

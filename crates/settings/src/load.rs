@@ -24,6 +24,8 @@ use credentials::auth::{
 use credentials::stored::StoredRoster;
 use credentials::tls::{Files, Tls, TlsError, TlsIdentity};
 
+use super::hazards;
+
 const DEFAULT: &str = "default";
 
 /// The sources of all settings. The caller collects them.
@@ -140,7 +142,7 @@ fn load_once(
     complete(&mut config);
     let mut loaded = Loaded { warnings, origins, ..Loaded::unchecked(config) };
     check_paths(&loaded)?;
-    loaded.hazard = super::hazards::find(&loaded, sources);
+    loaded.hazard = hazards::find(&loaded, sources);
     let Settled { warnings, wrong } = settle(&mut loaded.config);
     loaded.warnings.extend(warnings);
     if let Some((key, why)) = wrong {
@@ -152,6 +154,9 @@ fn load_once(
     loaded.warnings.extend(warning.map(|why| format!("auth.root_password: {why}")));
     let mut access = read_access(&loaded)?;
     loaded.warnings.extend(access.warnings().iter().map(|why| format!("auth.tokens: {why}")));
+    if let Some(why) = access.hazard() {
+        loaded.hazard.get_or_insert(format!("auth.tokens: {why}"));
+    }
     if (!loaded.config.tls.managed || prepare(&loaded.config))
         && let Some(identity) = read_certificates(&loaded)?
     {
@@ -534,7 +539,7 @@ impl Layers {
             let peers = bare(&peers).split(',').map(str::trim).filter(|peer| !peer.is_empty());
             self.add("MMAPD_PEERS", &FlagKind::Peers(peers.map(str::to_owned).collect()))?;
         }
-        for (name, text) in env {
+        for (name, text) in env.iter().filter(|(name, _)| !hazards::checks(name)) {
             let Some(rest) = name.strip_prefix("MMAPD_") else {
                 if name.to_uppercase().starts_with("MMAPD_") {
                     let right = name.to_uppercase();
@@ -563,7 +568,6 @@ impl Layers {
                 let meant = sections.find(|section| self.default_of(section, &key).is_some());
                 let meant = match (rest, meant) {
                     ("PORT", _) => "write PORT".to_owned(),
-                    ("CONFIG", _) => "name the file with --config".to_owned(),
                     (_, Some(section)) => format!("write MMAPD_{}__{rest}", section.to_uppercase()),
                     (_, None) => "config.toml lists every setting".to_owned(),
                 };
@@ -683,13 +687,28 @@ fn is_of_others(name: &str, text: &str) -> bool {
     let is_of_service = name.ends_with("SERVICE_HOST")
         || name.contains("SERVICE_PORT")
         || name.split_once("PORT_").is_some_and(|(_, rest)| rest.starts_with(char::is_numeric));
-    let known =
-        ["PEERS", "ENDPOINTS", "TOKEN", "CACERT", "CERT", "KEY", "CONTEXT", "FENCE", "COMMIT"]
-            .contains(&name);
-    known
-        || matches!(name, "FENCE_CLUSTER" | "JOIN_TOKEN" | "TOKEN_FILE" | "TOKEN_COMMAND")
-        || is_address
-        || is_of_service
+    let known = [
+        "CACERT",
+        "CERT",
+        "COMMIT",
+        "CONTEXT",
+        "ENDPOINTS",
+        "FENCE",
+        "FENCE_CLUSTER",
+        "JOIN_TOKEN",
+        "KEY",
+        "PEERS",
+        "PERIOD",
+        "TOKEN",
+        "TOKEN_COMMAND",
+        "TOKEN_FILE",
+    ];
+    known.contains(&name) || is_address || is_of_service
+}
+
+/// The environment variable of a setting.
+pub(super) fn variable_of(key: &str) -> String {
+    format!("MMAPD_{}", key.replace('.', "__").to_uppercase())
 }
 
 fn table(section: &str, key: &str, value: Value) -> Table {

@@ -39,6 +39,8 @@ pub(super) struct FileCredentials {
     pub(super) anonymous: Vec<Right>,
     pub(super) is_blank: bool,
     pub(super) warnings: Vec<String>,
+    /// The first permission that gives access to all keys although it names some.
+    pub(super) hazard: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -98,12 +100,13 @@ impl FileCredentials {
         let raw: RawFile =
             toml::from_str(text).map_err(|error| AuthError(without_quotes(text, &error)))?;
         let mut roles: BTreeMap<String, Vec<Right>> = BTreeMap::new();
-        let mut warnings = Vec::new();
+        let (mut warnings, mut hazard) = (Vec::new(), None);
         for role in raw.roles {
             let found = role.rights.iter().filter_map(RawRight::warning);
             warnings.extend(found.map(|why| format!("role {}: {why}", redacted(&role.name))));
             let rights = role.rights.into_iter().map(|right| right.read(&role.name));
-            let rights = rights.collect::<Result<_, _>>()?;
+            let rights: Vec<Right> = rights.collect::<Result<_, _>>()?;
+            hazard = hazard.or_else(|| ineffective_limit(&role.name, &rights));
             if roles.insert(role.name.clone(), rights).is_some() {
                 return Err(AuthError(format!("duplicate role {}", redacted(&role.name))));
             }
@@ -178,7 +181,7 @@ impl FileCredentials {
             });
         }
         let anonymous = of("anonymous", &raw.anonymous)?;
-        Ok(Self { tokens, certificates, anonymous, is_blank, warnings })
+        Ok(Self { tokens, certificates, anonymous, is_blank, warnings, hazard })
     }
 
     /// Nodes of different releases compare this hash, so its input must not change.
@@ -201,6 +204,19 @@ impl FileCredentials {
         let all = (tokens, certificates, sorted(&self.anonymous));
         Hash::of(&serde_json::to_vec(&all).expect("plain data"))
     }
+}
+
+fn ineffective_limit(role: &str, rights: &[Right]) -> Option<String> {
+    let limited = rights.iter().filter(|right| right.range != KeyRange::ALL);
+    let verb = limited
+        .flat_map(|right| &right.verbs)
+        .find(|verb| matches!(verb, Verb::Operate | Verb::Backup))?;
+    Some(format!(
+        "role {}: {} gives access to the whole cluster, whatever its key or prefix; remove the verb, \
+         or grant it without a key or prefix",
+        redacted(role),
+        verb.as_str()
+    ))
 }
 
 /// Reads verbs in any letter case.
@@ -248,11 +264,9 @@ impl RawRight {
                  all keys with that prefix"
             ));
         }
-        let verb = self
-            .verbs
-            .iter()
-            .find(|verb| matches!(verb, Verb::Observe | Verb::Operate | Verb::Backup))?;
-        Some(format!("{} applies to the whole cluster; {shown} does not limit it", verb.as_str()))
+        let is_unlimited = self.verbs.contains(&Verb::Observe);
+        is_unlimited
+            .then(|| format!("observe applies to the whole cluster; {shown} does not limit it"))
     }
 
     fn read(self, role: &str) -> Result<Right, AuthError> {

@@ -185,6 +185,12 @@ impl AuthStore {
         self.file().map_or(&[], |file| &file.warnings)
     }
 
+    /// Describes a permission in the tokens file that exposes more keys than it names.
+    #[must_use]
+    pub fn hazard(&self) -> Option<&str> {
+        self.file()?.hazard.as_deref()
+    }
+
     /// A hash of what the tokens file grants, without its comments, layout or order of tokens. `None`
     /// without a file.
     #[must_use]

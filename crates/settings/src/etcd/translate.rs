@@ -129,7 +129,7 @@ fn ipv6_counterparts(urls: &[ListenUrl]) -> Vec<ListenUrl> {
 }
 
 fn is_overridden(env: &[(String, String)], key: &str) -> bool {
-    let variable = format!("MMAPD_{}", key.replace('.', "__").to_uppercase());
+    let variable = crate::load::variable_of(key);
     env.iter().any(|(name, _)| *name == variable)
 }
 
