@@ -15,7 +15,7 @@ use toml::{Table, Value};
 
 use crate::cli::offline::node_files::in_directory;
 use crate::cli::offline::rollback::Rollback;
-use crate::cli::output::{print, print_warnings};
+use crate::cli::output::print;
 use crate::exit::{Exit, Fatal};
 use crate::server::managed::files::{self, io_failure};
 use crate::server::managed::integrity::{with_checksum, with_includes};
@@ -302,25 +302,24 @@ impl<'a> Setup<'a> {
     fn includes(&self) -> Result<Vec<PathBuf>, Fatal> {
         let own = self.config_path().canonicalize().ok();
         let is_other = |path: &&PathBuf| own.is_none() || path.canonicalize().ok() != own;
-        let lasting = self.args.config.iter().filter(is_other).filter(|it| !is_transient(it));
         let absolute = |path: &PathBuf| {
+            if is_transient(path) {
+                return Err(conflict(format!(
+                    "each start reads --config again, which {} does not allow; save the settings in a file",
+                    path.display()
+                )));
+            }
             let path = std::path::absolute(path).map_err(io_failure(path))?;
             match path.to_str() {
                 Some(_) => Ok(path),
                 None => Err(conflict("the path of --config is not UTF-8; rename the file")),
             }
         };
-        lasting.map(absolute).collect()
+        self.args.config.iter().filter(is_other).map(absolute).collect()
     }
 
     /// Writes the config file so that it includes those of `--config`, or else the same as before.
     fn write_with_includes(&self, text: &str) -> Result<(), Fatal> {
-        for path in self.args.config.iter().filter(|it| is_transient(it)) {
-            print_warnings(&[format!(
-                "{} cannot be read again, so later starts lack its settings",
-                path.display()
-            )]);
-        }
         let mut paths = self.includes()?;
         if paths.is_empty() {
             paths = includes::list(&files::read(&self.config_path())?);
@@ -339,11 +338,9 @@ impl<'a> Setup<'a> {
             )));
         }
         // A mistake in a new file must not replace the working includes.
-        let lasting: Vec<_> =
-            self.args.config.iter().filter(|it| !is_transient(it)).cloned().collect();
-        let is_changed = !lasting.is_empty() || self.listen() != existing.node.listen;
+        let is_changed = !self.args.config.is_empty() || self.listen() != existing.node.listen;
         if is_changed {
-            let config = load_alone(lasting)?.config;
+            let config = load_alone(self.args.config.clone())?.config;
             if !self.args.no_start {
                 self.check_start(&config)?;
             }

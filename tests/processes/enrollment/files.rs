@@ -166,8 +166,7 @@ fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
     site.fails(&format!("echo nonsense >bad.toml; {join} --config bad.toml"), "bad.toml");
     site.fails(&format!("{join} --config typo.toml"), "typo.toml");
     site.ok(&format!("{join} --config 1/../1/data/mmapd.toml"));
-    let piped = site.ok(&format!("{join} --config /dev/stdin <other.toml 2>&1"));
-    assert!(piped.contains("cannot be read again"), "{piped}");
+    site.fails(&format!("{join} --config /dev/stdin <other.toml"), "save the settings in a file");
     assert_eq!(quota(&site, "--config 1/data/mmapd.toml"), "5GiB");
 
     site.nodes[0].stop();
