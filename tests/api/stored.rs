@@ -135,9 +135,9 @@ fn names(page: &Value) -> Vec<String> {
     keys.chain(groups).map(|name| name.as_str().expect("text").to_owned()).collect()
 }
 
-/// The names on all pages after the first one. Only the first request has `prefix=tmp/`.
+/// The names on all pages after the first one. Only the first request has `first`.
 fn later_pages(client: &mut Client, first: &str, later: &str) -> Vec<String> {
-    let mut page = get(client, &format!("/v1/keys?prefix=tmp/&limit=1{first}")).json();
+    let mut page = get(client, &format!("/v1/keys?limit=1&{first}")).json();
     let mut found = Vec::new();
     while let Some(cursor) = page["next"].as_str() {
         page = get(client, &format!("/v1/keys?limit=1&cursor={cursor}{later}")).json();
@@ -150,12 +150,21 @@ fn later_pages(client: &mut Client, first: &str, later: &str) -> Vec<String> {
 fn a_cursor_stays_in_its_prefix() {
     let (_server, mut client) = start();
     fill(&mut client);
-    assert_eq!(later_pages(&mut client, "", ""), ["tmp/2", "tmp/3/x"]);
-    assert_eq!(later_pages(&mut client, "&order=desc", "&order=desc"), ["tmp/2", "tmp/1"]);
-    assert_eq!(later_pages(&mut client, "&delimiter=/", "&delimiter=/"), ["tmp/2", "tmp/3/"]);
+    assert_eq!(later_pages(&mut client, "prefix=tmp/", ""), ["tmp/2", "tmp/3/x"]);
+    assert_eq!(
+        later_pages(&mut client, "prefix=tmp/&order=desc", "&order=desc"),
+        ["tmp/2", "tmp/1"]
+    );
+    assert_eq!(
+        later_pages(&mut client, "prefix=tmp/&delimiter=/", "&delimiter=/"),
+        ["tmp/2", "tmp/3/"]
+    );
     // A range in the request takes precedence.
     for range in ["&prefix=", "&start=tmp/", "&end=v"] {
-        assert_eq!(later_pages(&mut client, "", range), ["tmp/2", "tmp/3/x", "users/ann"]);
+        assert_eq!(
+            later_pages(&mut client, "prefix=tmp/", range),
+            ["tmp/2", "tmp/3/x", "users/ann"]
+        );
     }
 
     let lines = [("Accept", "application/x-ndjson")];
@@ -166,17 +175,34 @@ fn a_cursor_stays_in_its_prefix() {
 }
 
 #[test]
+fn a_cursor_stays_in_its_range() {
+    let (server, mut client) = start();
+    wait_for_newest_rules(server.address, "");
+    fill(&mut client);
+    for later in ["", "&start=tmp/"] {
+        assert_eq!(later_pages(&mut client, "start=tmp/&end=tmp0", later), ["tmp/2", "tmp/3/x"]);
+    }
+    let first = "start=tmp/&end=tmp0&order=desc";
+    assert_eq!(later_pages(&mut client, first, "&order=desc"), ["tmp/2", "tmp/1"]);
+    assert_eq!(later_pages(&mut client, "start=tmp/&end=tmp0", "&end=tmp/3"), ["tmp/2"]);
+}
+
+#[test]
 fn a_cursor_needs_permission_for_its_prefix() {
     let server = guarded();
     wait_for_newest_rules(server.address, "admin-token");
     for key in ["app/1", "app/2", "other/1", "other/2"] {
         ask(&server, "admin-token", "PUT", &format!("/v1/keys/{key}"), "1");
     }
-    for (prefix, status) in [("app/", 200), ("other/", 403)] {
-        let first =
-            ask(&server, "admin-token", "GET", &format!("/v1/keys?limit=1&prefix={prefix}"), "");
+    for (range, status) in [
+        ("prefix=app/", 200),
+        ("start=app/&end=app0", 200),
+        ("prefix=other/", 403),
+        ("start=app/&end=b", 403),
+    ] {
+        let first = ask(&server, "admin-token", "GET", &format!("/v1/keys?limit=1&{range}"), "");
         let target =
             format!("/v1/keys?cursor={}", first.json()["next"].as_str().expect("a cursor"));
-        assert_eq!(ask(&server, "app-token", "GET", &target, "").status, status, "{prefix}");
+        assert_eq!(ask(&server, "app-token", "GET", &target, "").status, status, "{range}");
     }
 }

@@ -11,6 +11,8 @@ use state::{KEY_MAX, Range};
 const PLAIN: u8 = 2;
 /// The format version of a cursor that has the length of its prefix before the key.
 const WITH_PREFIX: u8 = 3;
+/// The format version of a cursor that has the length and bytes of its last bound before the key.
+const WITH_BOUND: u8 = 4;
 
 /// Where to continue.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,20 +41,37 @@ impl Resume {
 pub struct ListCursor {
     pub resume: Resume,
     pub revision: u64,
-    /// How many bytes of the key are the listing's prefix. 0: the cursor names no prefix.
-    pub prefix_len: u16,
+    pub extent: Extent,
+}
+
+/// Where the listing stops.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// The cursor does not say.
+    Open,
+    /// This many bytes of the key are the listing's prefix.
+    Prefix(u16),
+    /// The listing's `end`, or its `start` in reverse order.
+    Bound(Vec<u8>),
 }
 
 impl ListCursor {
-    /// Encodes a format version, the order, the kind, the revision, the prefix's length and the key,
+    /// Encodes a format version, the order, the kind, the revision, the extent and the key,
     /// with a checksum. So altered cursors and those of another order are rejected.
     pub fn encode(&self, reverse: bool) -> String {
-        let format = if self.prefix_len == 0 { PLAIN } else { WITH_PREFIX };
+        let (format, extent) = match &self.extent {
+            Extent::Open => (PLAIN, Vec::new()),
+            Extent::Prefix(len) => (WITH_PREFIX, len.to_le_bytes().to_vec()),
+            Extent::Bound(bound) => {
+                // Further bytes change no comparison with a key.
+                let bound = &bound[..bound.len().min(KEY_MAX + 1)];
+                let len = u16::try_from(bound.len()).expect("keys are short");
+                (WITH_BOUND, [&len.to_le_bytes(), bound].concat())
+            }
+        };
         let mut bytes = vec![format, u8::from(reverse), u8::from(self.resume.group)];
         bytes.extend_from_slice(&self.revision.to_le_bytes());
-        if format == WITH_PREFIX {
-            bytes.extend_from_slice(&self.prefix_len.to_le_bytes());
-        }
+        bytes.extend_from_slice(&extent);
         bytes.extend_from_slice(&self.resume.key);
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
@@ -66,11 +85,15 @@ impl ListCursor {
         }
         let (&[format, order, kind], rest) = body.split_first_chunk::<3>()?;
         let (revision, rest) = rest.split_first_chunk::<8>()?;
-        let (prefix_len, key) = match format {
-            PLAIN => (0, rest),
-            WITH_PREFIX => {
-                let (prefix_len, key) = rest.split_first_chunk::<2>()?;
-                (u16::from_le_bytes(*prefix_len), key)
+        let counted = rest.split_first_chunk().map(|(len, rest)| (u16::from_le_bytes(*len), rest));
+        let (extent, key) = match (format, counted) {
+            (PLAIN, _) => (Extent::Open, rest),
+            (WITH_PREFIX, Some((len, key))) if usize::from(len) <= key.len() => {
+                (Extent::Prefix(len), key)
+            }
+            (WITH_BOUND, Some((len, rest))) => {
+                let (bound, key) = rest.split_at_checked(len.into())?;
+                (Extent::Bound(bound.to_vec()), key)
             }
             _ => return None,
         };
@@ -79,16 +102,11 @@ impl ListCursor {
             1 if !reverse => true,
             _ => return None,
         };
-        if order != u8::from(reverse) || usize::from(prefix_len) > key.len() {
+        if order != u8::from(reverse) {
             return None;
         }
         let resume = Resume { key: key.to_vec(), group };
-        Some(Self { resume, revision: u64::from_le_bytes(*revision), prefix_len })
-    }
-
-    /// The prefix of the listing, or nothing if the cursor names none.
-    pub fn prefix(&self) -> &[u8] {
-        &self.resume.key[..usize::from(self.prefix_len)]
+        Some(Self { resume, revision: u64::from_le_bytes(*revision), extent })
     }
 }
 
@@ -101,7 +119,7 @@ mod tests {
         let cursor = |key: &[u8], group| ListCursor {
             resume: Resume { key: key.to_vec(), group },
             revision: 1 << 40 | 7,
-            prefix_len: 0,
+            extent: Extent::Bound(b"b".to_vec()),
         };
         let after = cursor(b"a\xff", false).encode(false);
         assert_eq!(ListCursor::decode(&after, false), Some(cursor(b"a\xff", false)));
@@ -128,12 +146,14 @@ mod tests {
 
     #[test]
     fn a_prefix_is_a_part_of_the_key() {
-        let decoded = |prefix_len| {
+        let decoded = |len| {
             let resume = Resume { key: b"a/b".to_vec(), group: false };
-            ListCursor::decode(&ListCursor { resume, revision: 7, prefix_len }.encode(false), false)
+            ListCursor::decode(
+                &ListCursor { resume, revision: 7, extent: Extent::Prefix(len) }.encode(false),
+                false,
+            )
         };
-        assert_eq!(decoded(2).unwrap().prefix(), b"a/");
-        assert_eq!(decoded(3).unwrap().prefix(), b"a/b");
+        assert_eq!(decoded(3).unwrap().extent, Extent::Prefix(3));
         assert_eq!(decoded(4), None);
     }
 

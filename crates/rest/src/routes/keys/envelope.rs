@@ -109,7 +109,7 @@ pub(super) fn reject_as_value(
     content_type: &str,
 ) -> Result<(), ApiError> {
     #[derive(serde::Deserialize)]
-    struct Revisions {
+    struct EnvelopeFields {
         key: String,
         #[serde(rename = "create_revision")]
         _created: u64,
@@ -118,9 +118,9 @@ pub(super) fn reject_as_value(
     }
     static FIELD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\"create_revision\""));
     let is_envelope = !content_type.is_empty()
-        && FIELD.find(value).is_some()
         && Kind::of(content_type) == Kind::Json
-        && serde_json::from_slice::<Revisions>(value).is_ok_and(|it| it.key.as_bytes() == key);
+        && FIELD.find(value).is_some()
+        && serde_json::from_slice::<EnvelopeFields>(value).is_ok_and(|it| it.key.as_bytes() == key);
     if is_envelope {
         return Err(ApiError::BadRequest(
             "the body is this key's envelope, which a read with `Accept: application/json` returns; \

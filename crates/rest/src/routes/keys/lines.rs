@@ -199,7 +199,7 @@ impl Lines {
         match resume {
             None => pieces.push(self.end(None)),
             Some(resume) if count == left => {
-                let next = self.wanted.cursor(resume, revision);
+                let next = self.wanted.cursor(resume, view, revision);
                 pieces.push(self.end(Some(next)));
             }
             Some(resume) => self.wanted.resume_at(&resume),

@@ -180,7 +180,7 @@ fn page(
     if let Some(error) = refused.filter(|_| count == 0) {
         return Err(error);
     }
-    let next = resume.map(|resume| wanted.cursor(resume, revision));
+    let next = resume.map(|resume| wanted.cursor(resume, view, revision));
     let groups =
         wanted.counts_groups.then(|| groups(view, wanted, &ranges, revision)).transpose()?;
     Ok(Page { revision, items, prefixes, groups, count, more: next.is_some(), next })

@@ -1,8 +1,8 @@
 //! What a listing contains: its keys, order and revision, and the cursors that continue it.
 //!
 //! The first page decides the revision, and its cursor names it. Later pages show the range at that
-//! revision, as long as the history knows it. A cursor also names the listing's prefix, which applies
-//! if the next request names no range.
+//! revision, as long as the history knows it. A cursor also says where the listing stops, so that a
+//! request which omits the range does not run on into other keys.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::search::Search;
 use crate::routes::moment::{self, Moment};
-use mmapd_http::request::list_cursor::{ListCursor, Resume};
+use mmapd_http::request::list_cursor::{Extent, ListCursor, Resume};
 use mmapd_http::request::parameters::{Reading, parameters};
 use mmapd_http::request::schemas;
 use replica::node::Consistency;
@@ -47,8 +47,8 @@ parameters! {
         keys_only: Option<bool>,
         /// return only the number of keys in the range
         count_only: Option<bool>,
-        /// `next` of the previous page; the other parameters must be the same, but `prefix` may be
-        /// omitted
+        /// `next` of the previous page; the other parameters must be the same, but `prefix`, `start`
+        /// and `end` may be omitted
         cursor: Option<String>,
         /// list the range as of this revision; takes time in proportion to the number of later changes
         revision: Option<u64>,
@@ -109,9 +109,8 @@ impl Listing {
     pub(crate) fn read(mut given: ListParameters) -> Result<Self, ApiError> {
         let reverse = given.order.as_deref() == Some("desc");
         let cursor = given.cursor.as_deref().map(|cursor| ListCursor::decode(cursor, reverse));
-        let names_range = given.prefix.is_some() || given.start.is_some() || given.end.is_some();
-        if !names_range && let Some(Some(cursor)) = &cursor {
-            given.prefix = Some(Bytes::copy_from_slice(cursor.prefix()));
+        if let Some(Some(cursor)) = &cursor {
+            complete_range(&mut given, cursor, reverse);
         }
         let mut range = range(&given)?;
         let whole = key_range(&range);
@@ -247,11 +246,22 @@ impl Listing {
     }
 
     /// The cursor that continues at `resume`.
-    pub(crate) fn cursor(&self, resume: Resume, revision: u64) -> String {
-        let names_prefix = resume.key.starts_with(&self.prefix);
-        let prefix_len =
-            if names_prefix { u16::try_from(self.prefix.len()).unwrap_or(0) } else { 0 };
-        ListCursor { resume, revision, prefix_len }.encode(self.remaining.reverse)
+    pub(crate) fn cursor(&self, resume: Resume, view: &View, revision: u64) -> String {
+        let KeyRange { start, end } = &self.range;
+        let last = if self.remaining.reverse { Some(start) } else { end.as_ref() };
+        let extent = if let Ok(len @ 1..) = u16::try_from(self.prefix.len())
+            && resume.key.starts_with(&self.prefix)
+        {
+            Extent::Prefix(len)
+        } else if let Some(last) = last
+            && !last.is_empty()
+            && view.rules() >= state::rules::RANGE_CURSORS
+        {
+            Extent::Bound(last.to_vec())
+        } else {
+            Extent::Open
+        };
+        ListCursor { resume, revision, extent }.encode(self.remaining.reverse)
     }
 
     /// The part of a key up to and including the first delimiter after the prefix.
@@ -260,6 +270,24 @@ impl Listing {
         let rest = key.get(self.prefix.len()..)?;
         let at = rest.windows(delimiter.len()).position(|part| part == delimiter)?;
         key.get(..self.prefix.len() + at + delimiter.len())
+    }
+}
+
+/// Takes the parts of the range that the request omits from its cursor.
+fn complete_range(given: &mut ListParameters, cursor: &ListCursor, reverse: bool) {
+    let ListParameters { prefix: prefix @ None, start, end, .. } = given else { return };
+    let key = &cursor.resume.key;
+    match &cursor.extent {
+        Extent::Prefix(len) if start.is_none() && end.is_none() => {
+            *prefix = Some(Bytes::copy_from_slice(&key[..usize::from(*len)]));
+        }
+        Extent::Bound(bound) => {
+            let (first, last) = if reverse { (end, start) } else { (start, end) };
+            // The caller may have no permission for the keys before its range.
+            first.get_or_insert_with(|| Bytes::copy_from_slice(key));
+            last.get_or_insert_with(|| Bytes::copy_from_slice(bound));
+        }
+        Extent::Prefix(_) | Extent::Open => {}
     }
 }
 
