@@ -341,7 +341,7 @@ fn what_hangs_on_a_lease_is_guarded_like_other_keys() {
     let taken = ask(&server, "worker-token", "POST", "/v1/locks/jobs/a", r#"{"ttl":"1h"}"#);
     let taken: serde_json::Value = serde_json::from_slice(&taken.body).expect("JSON");
     let target = format!("/v1/keys/app/c?lease={}", taken["lease"]);
-    assert_eq!(ask(&server, "app-token", "PUT", &target, "1").status, 201);
+    assert_eq!(ask(&server, "admin-token", "PUT", &target, "1").status, 201);
     let release = format!("/v1/locks/jobs/a?token={}", taken["token"]);
     assert_eq!(ask(&server, "worker-token", "DELETE", &release, "").status, 403);
     assert_eq!(ask(&server, "admin-token", "DELETE", "/v1/keys/app/c", "").status, 200);

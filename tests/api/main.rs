@@ -30,6 +30,7 @@ mod logins;
 mod logs;
 mod long_reads;
 mod names;
+mod one_holder;
 mod open_connections;
 mod openapi;
 mod outcomes;

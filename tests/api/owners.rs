@@ -5,6 +5,7 @@ use settings::Config;
 
 use super::auth::{ask, sha256};
 use crate::support::http::{Connection, Server};
+use crate::support::process::wait_for_newest_rules;
 
 /// Two teams, one of them with two tokens, and an operator. All may use leases and locks.
 fn server() -> Server {
@@ -18,16 +19,19 @@ fn server() -> Server {
     };
     let file = [
         role("team", r#""read", "write", "lease", "lock""#),
-        role("admin", r#""read", "write", "lease", "lock", "operate""#),
+        role("admin", r#""read", "write", "lease", "lock", "observe", "operate""#),
         token("red", "team", "red"),
         token("red2", "team", "red"),
         token("blue", "team", "blue"),
         token("plain", "team", ""),
+        token("plain2", "team", ""),
         token("admin", "admin", ""),
         token("deploy", "admin", "red"),
     ];
     let access = SharedAuthStore::new(AuthStore::parse(&file.concat()).expect("it is right"));
-    Server::with_access(Config::default(), access)
+    let server = Server::with_access(Config::default(), access);
+    wait_for_newest_rules(server.address, "admin-token");
+    server
 }
 
 #[test]
@@ -88,21 +92,21 @@ fn a_lease_of_an_operator_has_an_owner() {
     for (creator, users) in [
         ("admin", &["admin", "deploy"][..]),
         ("deploy", &["admin", "deploy", "red"]),
-        ("plain", &["admin", "deploy", "red", "blue", "plain"]),
+        ("plain", &["admin", "deploy", "plain"]),
     ] {
         for (target, body, pointer) in creations {
             let reply = send(creator, "POST", &target.replace("NAME", creator), body);
             let response: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
             let id = response.pointer(pointer).unwrap_or_else(|| panic!("{target}: {response}"));
             let lease = format!("/v1/leases/{}", id.to_string().trim_matches('"'));
-            for caller in ["admin", "deploy", "red", "blue", "plain"] {
+            for caller in ["admin", "deploy", "red", "blue", "plain", "plain2"] {
                 let want = if users.contains(&caller) { 200 } else { 404 };
                 let renewed = send(caller, "POST", &format!("{lease}/keepalive"), "").status;
                 let read = send(caller, "GET", &lease, "").status;
                 assert_eq!([renewed, read], [want; 2], "{caller}, after {target} by {creator}");
             }
             let revoked = send("blue", "DELETE", &lease, "").status;
-            assert_eq!(revoked == 200, users.contains(&"blue"), "{target} by {creator}");
+            assert_eq!(revoked, 404, "{target} by {creator}");
         }
     }
 }
@@ -122,4 +126,7 @@ fn a_neighbour_cannot_use_up_an_idempotency_key() {
     assert_eq!(write("red", "ours"), (200, false), "it is another team's key");
     assert_eq!(write("red2", "ours"), (200, true), "the token was replaced");
     assert_eq!(write("red2", "another"), (422, false));
+    for token in ["plain", "plain2"] {
+        assert_eq!([write(token, token), write(token, token)], [(200, false), (200, true)]);
+    }
 }

@@ -34,6 +34,22 @@ def handover(site: Site, first: Callable[[], Program], second: Callable[[], Prog
         site.ctl("lease", "revoke", key["lease"])
 
 
+def without_option(site: Site, etcdctl: Callable[[], Program], ours: Callable[[], Program]) -> None:
+    leader = etcdctl()
+    wait_for(lambda: leads(leader), "etcdctl leads")
+    standby = ours()
+    wait_for(lambda: len(site.call("GET", "/v1/leases")["leases"]) == 2, "our candidate has a lease")
+    time.sleep(1)
+    assert not leads(standby)
+    leader.stop()
+    wait_for(lambda: leads(standby), "our candidate leads")
+    rejected = etcdctl()
+    assert rejected.wait(60) != 0 and "an mmapd client holds the lock" in rejected.output, rejected.output
+    standby.stop()
+    for lease in site.call("GET", "/v1/leases")["leases"]:
+        site.ctl("lease", "revoke", lease["id"])
+
+
 def restart_nodes(site: Site) -> None:
     for node in list(site.processes):
         site.kill(node)
@@ -63,6 +79,14 @@ def go_and_java(site: Site, token: str) -> None:
     print("the Go and Java programs work while nodes fail")
 
 
+def add_etcd_option(site: Site) -> None:
+    for name, old, new in [("leader.sh", " -- ", " --etcd -- "), ("leader.py", '80")', '80", etcd=True)'),
+                           ("leader.mjs", '80")', '80", { etcd: true })')]:
+        text = (site.folder / name).read_text()
+        assert text.count(old) == 1, text
+        (site.folder / name).write_text(text.replace(old, new))
+
+
 def main(binary: str, clients: str) -> None:
     installed = Path(clients).resolve()
     with Site(binary) as site:
@@ -74,8 +98,13 @@ def main(binary: str, clients: str) -> None:
         (site.folder / "scheduler").chmod(0o755)
         etcdctl = partial(site.launch, f"{install.etcdctl()} elect jobs/leader leading",
                           ETCDCTL_ENDPOINTS=",".join(site.urls), ETCDCTL_CACERT=str(site.ca), ETCDCTL_USER=f"any:{token}")
-        for command in "sh leader.sh", "python3 leader.py", "node leader.mjs":
-            ours = partial(site.launch, command, token, PYTHONPATH=str(installed / "site"))
+        candidates = {command: partial(site.launch, command, token, PYTHONPATH=str(installed / "site"))
+                      for command in ("sh leader.sh", "python3 leader.py", "node leader.mjs")}
+        for command, ours in candidates.items():
+            without_option(site, etcdctl, ours)
+            print(f"{command} waits for etcdctl, and then excludes it")
+        add_etcd_option(site)
+        for command, ours in candidates.items():
             handover(site, etcdctl, ours, partial(restart_nodes, site))
             # This spans a renewal, which checks the leader's key.
             handover(site, ours, etcdctl, partial(time.sleep, 4))

@@ -19,14 +19,12 @@ def etcd(node: Node, call: str, **body: object) -> Any:
     return httpx.post(f"{node.url}/v3/{call}", json=body, trust_env=False, timeout=60).raise_for_status().json()
 
 
-def test_a_candidate_waits_for_etcds_leader(
-    db: mmapd.Client, mmapd_node: Node, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_candidate_waits_for_etcds_leader(db: mmapd.Client, mmapd_node: Node) -> None:
     app = db.scoped("app/")
     etcd(mmapd_node, "lease/grant", ID=RIVAL, TTL=600)
     etcd(mmapd_node, "election/campaign", name=NAME, lease=RIVAL)
-    with app.elect("leader", "unaware"):
-        assert "etcd=True" in caplog.text
+    with pytest.raises(mmapd.Conflict, match="an etcd client"):
+        app.elect("leader", "unaware", timeout=0)
     with pytest.raises(mmapd.Conflict, match="an etcd client"):
         app.lock("leader", etcd=True, timeout=0)
     assert app.count("leader/") == 1

@@ -3,7 +3,6 @@
 import { ConflictError, LockLostError, MmapdError } from "./errors.js";
 import type { Keys } from "./keys.js";
 import type { Lease } from "./leases.js";
-import { list } from "./listing.js";
 import { quote } from "./log.js";
 import type { Session } from "./session.js";
 import { now, sleep } from "./time.js";
@@ -11,9 +10,6 @@ import type { Value } from "./values.js";
 
 /** Only the holder of our own lock polls. */
 const POLL = 250;
-/** How many keys the warning looks at, and how long that may take. */
-const SAMPLE = 32;
-const PATIENCE = 2000;
 
 type Held = Keys & { name: string; lease: Lease };
 
@@ -45,19 +41,4 @@ export async function campaign(
     else await sleep(POLL, signal);
   }
   throw new LockLostError(`the lease was lost while waiting for the lock ${quote(name)}`);
-}
-
-/** @internal */
-export async function warnAboutEtcd(session: Session, name: string, signal?: AbortSignal): Promise<void> {
-  const call = { signal, until: now() + PATIENCE, isUrgent: true };
-  // The role may lack read permission.
-  const found = await list(session, `${name}/`, { keysOnly: true, limit: SAMPLE }, call).catch(() => undefined);
-  // A large ID is rounded in the same way on both sides.
-  if (
-    [...(found?.listing.values() ?? [])].some(({ key, lease }) => Number(`0x${key.slice(name.length + 1)}`) === lease)
-  ) {
-    session.transport.log.warn(
-      `an etcd client also leads an election named ${quote(name)}; pass \`etcd: true\` to wait for it`,
-    );
-  }
 }

@@ -8,7 +8,7 @@ import {
   PreconditionFailedError,
   UnavailableError,
 } from "./errors.js";
-import { campaign, warnAboutEtcd } from "./etcd.js";
+import { campaign } from "./etcd.js";
 import { GRACE_PAUSE, Grace } from "./grace.js";
 import { type ConditionalOptions, Keys } from "./keys.js";
 import { Lease, type LeaseOptions, type LossOptions } from "./leases.js";
@@ -31,7 +31,7 @@ export interface LockOptions extends LeaseOptions, LossOptions<Lock> {
   timeout?: number;
   /** Describes the holder in `mmapctl lock ls`. */
   owner?: string;
-  /** Also excludes etcd clients that use this name for a lock or an election. */
+  /** Queues together with etcd clients of this name, so that they wait instead of failing. */
   etcd?: boolean;
 }
 
@@ -144,6 +144,7 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
   const { ttl, timeout = Number.POSITIVE_INFINITY, owner, signal } = options;
   const { transport } = session;
   const route = named("POST", "locks", session.prefix.full(name));
+  if (options.etcd) route.headers = { "mmapd-etcd-queue": "true" };
   const end = now() + timeout;
   const grace = new Grace(transport);
   let lease = await new Lease(session, ttl, Math.min(timeout + transport.timeout, transport.deadline)).open(signal);
@@ -162,7 +163,6 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
         const held = await transport.send<Schema["LockHeld"]>(request, { signal, isUrgent: true });
         const lock = new Lock(session, name, held.body.token, lease);
         if (options.etcd) await lock.excludeEtcd(proclaim === undefined ? (owner ?? "") : proclaim, end, signal);
-        else if (proclaim !== undefined) await warnAboutEtcd(session, lock.name, signal);
         if (proclaim !== undefined) await lock.proclaim(proclaim, signal);
         if (!lease.lost) return lock.monitor(options);
       } catch (error) {

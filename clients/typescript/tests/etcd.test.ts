@@ -12,8 +12,7 @@ withNode("a candidate waits for etcd's leader", async (db, url) => {
   const app = db.scoped("app/");
   await etcd("lease/grant", { ID: RIVAL, TTL: 600 });
   await etcd("election/campaign", { name, lease: RIVAL });
-  await (await app.elect("leader", "unaware")).close();
-  assert.match(db.warnings.join(), /etcd: true/);
+  await assert.rejects(app.elect("leader", "unaware", { timeout: 0 }), /an etcd client/);
   await assert.rejects(app.lock("leader", { etcd: true, timeout: 0 }), /an etcd client/);
   assert.equal(await app.count("leader/"), 1);
 

@@ -14,27 +14,13 @@ use super::eviction::HeldLock;
 use super::grace::Grace;
 use super::keys::none_if_missing;
 use super::leases::keep_alive;
-use super::transport::Client;
 use super::types::Entry;
 
 const POLL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// How many keys [`Client::has_etcd_contenders`] reads.
-const SAMPLE: u64 = 32;
 
 fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
     [name, format!("/{lease:x}").as_bytes()].concat()
-}
-
-impl Client {
-    /// Whether the first few keys below `name/` show an etcd lock or election of that name. Only a
-    /// lock with [`crate::HoldOptions::etcd`] excludes its holder.
-    pub async fn has_etcd_contenders(&self, name: impl AsRef<[u8]>) -> Result<bool, Error> {
-        let name = name.as_ref();
-        let page =
-            self.list().prefix([name, b"/"].concat()).keys_only().limit(SAMPLE).page().await?;
-        Ok(page.items.iter().any(|it| it.lease.is_some_and(|id| it.key == queue_key(name, id))))
-    }
 }
 
 impl HeldLock {

@@ -20,7 +20,8 @@ use super::transport::Client;
 pub struct HoldOptions {
     /// Lengthens the lease, to leave time for a shutdown when renewals fail; see [`Deadlines`].
     pub grace: Duration,
-    /// Also acquires etcd's lock or election of the same name, whose observers see this value. It
+    /// Also queues for etcd's lock or election of the same name, whose observers see this value. etcd's
+    /// clients then wait for this one instead of getting an error. It
     /// needs read and write permission on `NAME/`, where every key must have a lease.
     pub etcd: Option<Bytes>,
 }
@@ -80,7 +81,7 @@ impl Client {
         name: impl AsRef<[u8]>,
         how: &LockOptions,
     ) -> Result<LockGuard, Error> {
-        self.acquire_guard(name.as_ref(), how, Duration::ZERO).await
+        self.acquire_guard(name.as_ref(), how, &HoldOptions::default()).await
     }
 
     /// Like [`Client::hold`], with further options.
@@ -97,7 +98,7 @@ impl Client {
         let left = || how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
         loop {
             let how = LockOptions { wait: left(), ..how.clone() };
-            let mut guard = self.acquire_guard(name.as_ref(), &how, options.grace).await?;
+            let mut guard = self.acquire_guard(name.as_ref(), &how, options).await?;
             let Some(value) = &options.etcd else { return Ok(guard) };
             let won = tokio::select! {
                 won = guard.held.campaign(value, left().unwrap_or_default()) => won,
@@ -125,7 +126,7 @@ impl Client {
         &self,
         name: &[u8],
         how: &LockOptions,
-        grace: Duration,
+        options: &HoldOptions,
     ) -> Result<LockGuard, Error> {
         let start = Instant::now();
         let ttl = how.ttl.unwrap_or(TTL);
@@ -133,13 +134,13 @@ impl Client {
         loop {
             let session = match how.lease {
                 Some(_) => None,
-                None => Some(self.session_with_grace(ttl, grace).await?),
+                None => Some(self.session_with_grace(ttl, options.grace).await?),
             };
             let lease = how.lease.or(session.as_ref().map(Session::lease));
             let valid_until = lease.and_then(|id| locked(&self.inner.sessions).get(&id).cloned());
             // The session may have waited for the end of an outage.
             let request = LockOptions { lease, wait: left(), ..how.clone() };
-            let lock = self.lock_with_origin(name, &request).await;
+            let lock = self.lock_with_origin(name, &request, options.etcd.is_some()).await;
             // An outage during the wait can end the session. Then queue again with a new one.
             let is_replaced = lock.as_ref().is_err_and(|it| it.is(OTHER_CLUSTER));
             let is_lost = session.as_ref().is_some_and(|it| is_replaced || !it.is_alive());

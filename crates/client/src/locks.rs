@@ -16,6 +16,7 @@ use super::path;
 use super::transport::{Client, WAIT_MAX};
 use super::types::bytes_of;
 use api::answers::{self, LockHeld, LockPage};
+use api::headers::ETCD_QUEUE;
 use api::requests::LockRequest;
 
 /// The default time to live of the lease that holds a lock.
@@ -129,12 +130,26 @@ pub struct LockOptions {
     pub owner: Option<String>,
 }
 
-/// `name` is the full name, and `origin` is that of the lease in `how`.
-fn request(name: &[u8], how: &LockOptions, origin: Option<&ClusterId>, stay_queued: bool) -> Call {
+/// What all requests for one acquisition have in common.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    /// The full name.
+    name: &'a [u8],
+    /// The cluster that granted the lease.
+    origin: Option<&'a ClusterId>,
+    /// The caller will also join etcd's queue.
+    etcd: bool,
+}
+
+fn request(target: Target<'_>, how: &LockOptions, stay_queued: bool) -> Call {
+    let Target { name, origin, etcd } = target;
     let ttl = how.lease.is_none().then(|| how.ttl.unwrap_or(TTL).into());
     let (lease, owner, wait) = (how.lease, how.owner.clone(), how.wait.map(Into::into));
     let body = LockRequest { ttl, lease, owner, wait, stay_queued };
-    let call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
+    let mut call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
+    if etcd {
+        call = call.header(ETCD_QUEUE, "true");
+    }
     let wait = how.wait.unwrap_or_default().min(WAIT_MAX);
     Call { wait, ..call.json(&body).origin(Use::Grant, origin.cloned()).urgent() }
 }
@@ -184,18 +199,19 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `conflict` if another client holds the lock.
     pub async fn lock(&self, name: impl AsRef<[u8]>, how: &LockOptions) -> Result<Lock, Error> {
-        self.lock_with_origin(name.as_ref(), how).await.map(|(lock, _)| lock)
+        self.lock_with_origin(name.as_ref(), how, false).await.map(|(lock, _)| lock)
     }
 
     pub(super) async fn lock_with_origin(
         &self,
         name: &[u8],
         how: &LockOptions,
+        etcd: bool,
     ) -> Result<(Lock, Option<ClusterId>), Error> {
         let name = &self.scope.nonempty(name);
         let origin = how.lease.and_then(|id| self.lease_origin(id));
-        let origin = origin.as_ref();
-        let mut call = self.named(request(name, how, origin, false));
+        let target = Target { name, origin: origin.as_ref(), etcd };
+        let mut call = self.named(request(target, how, false));
         call.queue_key = call.has_header("idempotency-key").then(QueueKey::default);
         let place = format!("{} {:?}", call.path, how.lease);
         if how.lease.is_some() {
@@ -207,7 +223,7 @@ impl Client {
         // or the lock of the original one.
         let now = LockOptions { wait: how.wait.map(|_| Duration::ZERO), ..how.clone() };
         let (headers, queue_key) = (call.headers.clone(), call.queue_key.clone());
-        let again = Call { headers, queue_key, ..request(name, &now, origin, false) };
+        let again = Call { headers, queue_key, ..request(target, &now, false) };
         // Without an idempotency key or a lease, the service would treat the retry as a new
         // request.
         let is_known = again.has_header("idempotency-key");
@@ -223,7 +239,7 @@ impl Client {
         if let Some(wait) = pollable_wait
             && answer.as_ref().is_none_or(|it| it.as_ref().is_err_and(|it| it.is("bad-request")))
         {
-            match self.poll_lock(name, how, origin, wait).await {
+            match self.poll_lock(target, how, wait).await {
                 // The request is invalid anyway, or the server does not know `stay_queued`.
                 Err(error) if error.is("bad-request") => {}
                 // Dropping `cancelled` leaves the queue.
@@ -254,9 +270,8 @@ impl Client {
     /// Waits for a lock with a series of requests, which share the lease's place in the queue.
     async fn poll_lock(
         &self,
-        name: &[u8],
+        target: Target<'_>,
         how: &LockOptions,
-        origin: Option<&ClusterId>,
         wait: Duration,
     ) -> Result<(Lock, Option<ClusterId>), Error> {
         let start = Instant::now();
@@ -265,7 +280,7 @@ impl Client {
             let left = wait.saturating_sub(start.elapsed());
             let poll = if grace.has_begun() { SHORT_POLL } else { POLL };
             let how = LockOptions { wait: Some(left.min(poll)), ..how.clone() };
-            let call = request(name, &how, origin, !left.is_zero());
+            let call = request(target, &how, !left.is_zero());
             match self.send_lock(Call { kind: Kind::Repeatable, ..call }).await {
                 Err(error) if error.is("still-queued") => grace = Grace::default(),
                 Err(error) if !left.is_zero() => grace.pause(self, error).await?,

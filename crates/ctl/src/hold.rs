@@ -23,8 +23,6 @@ use runs::{Claim, Runs};
 
 /// The message if the loss of the lock is only noticed at the end.
 const LOST: &str = "the lock was lost before the command ended";
-/// How long the search for etcd clients may delay the command.
-const ETCD_SEARCH: Duration = Duration::from_secs(2);
 /// The pause before `lock run` queues again with a new lease.
 const REQUEUE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -55,7 +53,7 @@ pub struct Run {
     /// The time between SIGTERM and SIGKILL; it is added to the lock's lease.
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_zero, default_value = "0")]
     grace: Duration,
-    /// Also exclude etcd clients that use this name for a lock or an election.
+    /// Queue together with etcd clients of this name, so that they wait instead of failing.
     #[arg(long)]
     etcd: bool,
 }
@@ -200,9 +198,6 @@ impl Run {
             }
             Err(error) => return Err(error),
         };
-        if !self.etcd {
-            self.warn_about_etcd(client).await;
-        }
         let claim = match runs {
             Some(runs) => match runs.claim(&guard, self.owner()).await {
                 Ok(None) => return Ok(Waited::Skipped),
@@ -233,18 +228,6 @@ impl Run {
                 std::process::id()
             )
         })
-    }
-
-    async fn warn_about_etcd(&self, client: &Client) {
-        let name = self.name.as_bytes();
-        // The role may lack read permission.
-        if client.with_timeout(ETCD_SEARCH).has_etcd_contenders(name).await.unwrap_or(false) {
-            show::aside(&format!(
-                "warning: an etcd client also holds a lock or election named \"{}\"; pass --etcd \
-                 to wait for it",
-                show::text(name)
-            ));
-        }
     }
 
     /// Runs the job until it ends, and returns the command's exit code. Updates `deadlines`.

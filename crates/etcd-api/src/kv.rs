@@ -10,7 +10,6 @@ use etcd::messages::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
 };
 use mmapd_http::request::{extract, json_body};
-use service::admission::ByteShare;
 use service::{ApiError, Committed, Reader, keys, maintenance, reads};
 use state::{
     Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult, Order, OwnedRecord, Query, View,
@@ -61,15 +60,10 @@ pub(super) fn read_short(
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>> {
-    let (written, share) = write_key(&call, &request).await?;
-    Ok(call.reply(&put_response(call.header(written.revision), &request.key, written)).held(share))
-}
-
-pub(super) async fn write_key(call: &Call, request: &PutRequest) -> Result<(Written, ByteShare)> {
     let Committed { result: (_, result), share, .. } =
-        keys::execute(call, call.write_options(), put_step(call, request)?).await?;
+        keys::execute(&call, call.write_options(), put_step(&call, &request)?).await?;
     let OpResult::Put(written) = result else { return Err(ApiError::NOT_UNDERSTOOD.into()) };
-    Ok((written, share))
+    Ok(call.reply(&put_response(call.header(written.revision), &request.key, written)).held(share))
 }
 
 pub(super) async fn delete_range(

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, Reply};
 use super::error::{Result, SESSION_EXPIRED};
-use super::kv::{key_range, write_key};
+use super::kv::{key_range, put_step};
 use super::lease::granted;
 use super::watcher::Watcher;
 use etcd::messages::{
@@ -18,7 +18,10 @@ use etcd::messages::{
 };
 use replica::tasks;
 use service::{ApiError, Reader, Releasing, audit, keys};
-use state::{Conditions, KeyRange, Op, Order, OwnedRecord, Query, Tags, View};
+use state::{
+    Compare, Conditions, KeyRange, Op, OpResult, Order, OwnedRecord, Query, Relation, Subject,
+    Tags, Txn, View, Written, contender_key,
+};
 
 /// The TTL of the lease for a client that brings none, in seconds.
 const OWN_LEASE_TTL: i64 = 60;
@@ -75,10 +78,9 @@ pub(super) async fn acquire(
         lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
         audit::flush(call, None);
     }
-    let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
-    let key = Bytes::from([&name, suffix.as_bytes()].concat());
+    let key = contender_key(&name, lease.cast_unsigned());
     let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
-    let (written, _) = write_key(call, &put).await?;
+    let written = contend(call, &put).await?;
     audit::flush(call, None);
     let mut place = Place(Some((call.clone(), key.clone(), written.revision)));
     let own = LeaderKey { name, key, rev: written.create_revision.cast_signed(), lease };
@@ -89,6 +91,19 @@ pub(super) async fn acquire(
     }
     place.0 = None;
     Ok((own, start.elapsed()))
+}
+
+/// Writes a client's key, even if it exists. The comparison makes it a contender for the state machine,
+/// which keeps it apart from the holder of a REST lock.
+async fn contend(call: &Call, put: &PutRequest) -> Result<Written> {
+    let what = Subject::CreateRevision(Relation::Eq, 0);
+    let compares = vec![Compare { range: KeyRange::key(&put.key), what }];
+    let steps = vec![put_step(call, put)?];
+    let txn = Txn { compares, then: steps.clone(), otherwise: steps, ..Txn::default() };
+    match keys::transact(call, call.write_options(), txn).await?.result.results.pop() {
+        Some(OpResult::Put(written)) => Ok(written),
+        Some(_) | None => Err(ApiError::NOT_UNDERSTOOD.into()),
+    }
 }
 
 async fn wait_for_turn(call: &Call, reader: &Reader, own: &LeaderKey) -> Result<()> {

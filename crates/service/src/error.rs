@@ -415,6 +415,12 @@ impl ApiError {
             Applied::Held { token } => {
                 Self::Conflict(format!("another client holds this lock, with token {token}"))
             }
+            Applied::HeldByEtcd => Self::Conflict("an etcd client holds this lock".into()),
+            Applied::Excluded { name } => Self::Conflict(format!(
+                "an mmapd client holds the lock \"{}\"; retry later, or give that client the \
+                 `etcd` option, so that each waits for the other",
+                name.escape_ascii()
+            )),
             Applied::Fenced { current: Some(token) } => {
                 Self::Fenced(format!("the lock is held with token {token}"))
             }

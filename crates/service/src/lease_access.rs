@@ -5,6 +5,7 @@
 //! | a caller with an owner, also an operator | that owner |
 //! | a user from etcd's API | [`ETCD_USERS`] |
 //! | another operator | [`OPERATORS`] |
+//! | another entry of the tokens file | the entry's name, from [`state::rules::DEFAULT_OWNERS`] on |
 //! | anyone else, and everyone while authentication is disabled | none, so every caller may use them |
 //!
 //! The state machine hides a lease from other owners. etcd's users share one owner, and are kept
@@ -27,11 +28,10 @@ use super::error::ApiError;
 use super::reads::long_read;
 use credentials::auth::{Caller, Permission, Right, Verb};
 use replica::node::{Consistency, wall_ms};
-use state::{Claim, Command, KeyRange, Request, View};
+use state::{Command, ETCD_USERS, KeyRange, OWNER_MAX, Request, View};
 use store::StoreError;
 
-/// No configured owner has a control character, so none equals these two.
-const ETCD_USERS: Bytes = Bytes::from_static(b"\x01etcd");
+/// No configured owner has a control character, so none equals this.
 const OPERATORS: Bytes = Bytes::from_static(b"\x01operators");
 
 /// The owner of the leases that the caller creates.
@@ -47,14 +47,24 @@ fn owner(context: &RequestContext) -> Bytes {
     {
         return ETCD_USERS;
     }
-    if context.has(&Permission::all(Verb::Operate)) { OPERATORS } else { Bytes::new() }
+    if context.has(&Permission::all(Verb::Operate)) {
+        return OPERATORS;
+    }
+    if let Caller::Token { name, .. } | Caller::Certificate { name, .. } = caller {
+        return Bytes::copy_from_slice(&name.as_bytes()[..name.len().min(OWNER_MAX)]);
+    }
+    Bytes::new()
 }
 
 /// The value of [`Request::effective_owner`], for a request that already has its `owner`.
 pub(super) fn owner_for(context: &RequestContext, request: &Request) -> Option<Bytes> {
     let is_needed = match &request.owner {
         Some(declared) if !declared.is_empty() => false,
-        Some(_) => request.command.creates_lease() || !request.command.named_leases().is_empty(),
+        Some(_) => {
+            request.idempotency.is_some()
+                || request.command.creates_lease()
+                || !request.command.named_leases().is_empty()
+        }
         None => request.command.creates_lease() || request.idempotency.is_some(),
     };
     is_needed.then(|| owner(context)).filter(|owner| !owner.is_empty())
@@ -120,9 +130,8 @@ fn ended_lease(
         return Ok((!view.is_foreign(*id, scope(context).as_ref())).then_some(*id));
     }
     let Command::Unlock { name, ticket } = command else { return Ok(None) };
-    let Some(lock) = view.lock(name, usize::MAX)? else { return Ok(None) };
-    let is_it = |claim: &Claim| claim.ticket == *ticket || claim.token == *ticket;
-    let claim = [lock.holder].into_iter().chain(lock.waiting).find(is_it);
+    let holder = view.lock(name, 0)?.map(|lock| lock.holder);
+    let claim = holder.filter(|holder| holder.token == *ticket).or(view.claim(name, *ticket)?);
     // A lease that was created for the lock ends with it.
     Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
 }

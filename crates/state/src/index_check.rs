@@ -19,6 +19,7 @@ use super::history::{self, Before, Event, EventId, History};
 use super::idempotency;
 use super::leases::allowance::decode_charge;
 use super::leases::claims::{Claim, lease_lock_key};
+use super::leases::contenders::Contender;
 use super::leases::{Lease, attached_key};
 use super::meta_prefix::MetaPrefix;
 use super::quotas::{self, Quota};
@@ -275,6 +276,12 @@ impl<'a> Indexes<'a> {
                     &[],
                 );
                 self.leases.remove(&id);
+            }
+            MetaPrefix::Contender => {
+                let contender_key = rest.get(size_of::<u16>()..)?;
+                let stored = self.snapshot.get(Tree::Kv, contender_key).ok()??;
+                let contender = Contender::of(contender_key, Record::decode(&stored)?.lease)?;
+                require(contender.stored_key() == key && value.is_empty())?;
             }
             MetaPrefix::LockHolder => self.claim(rest, value)?,
             MetaPrefix::LockWaiter => {

@@ -57,9 +57,9 @@ pub use command::table::{ROW_NAME_MAX, Table};
 pub use command::usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
 pub use command::{
     Allowance, Applied, CALLER_MAX, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content,
-    DELETE_MAX, Fence, Granted, IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep, KeyRange,
-    LOCK_NAME_MAX, Lifetime, NESTING_MAX, OWNER_MAX, Op, OpResult, Relation, Request, Subject,
-    Sweep, TTL_MAX_MS, Tags, Txn, Write, Written,
+    DELETE_MAX, ETCD_USERS, Fence, Granted, IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep,
+    KeyRange, LOCK_NAME_MAX, Lifetime, NESTING_MAX, OWNER_MAX, Op, OpResult, Relation, Request,
+    Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write, Written,
 };
 pub use deletions::Deletions;
 pub use digest::digest;
@@ -77,6 +77,7 @@ pub use keys::txn_check::BadTxn;
 pub use landmarks::{Landmark, Landmarks, forget_terms};
 pub use leases::Lease;
 pub use leases::claims::Claim;
+pub use leases::contenders::contender_key;
 pub use limits::Limits;
 pub use marks::begin_own_revisions;
 pub use quotas::{QUOTAS_MAX, Quota};
@@ -208,7 +209,7 @@ fn apply_decoded(
             if old < rules::QUIET_WATCHES {
                 begin_own_revisions(txn)?;
             } else if new == old {
-                // Only the end of an import repeats the active rules.
+                // Only the end of an import by 0.8.0 repeats the active rules.
                 marks::set_to_revision(txn, Mark::Imported)?;
             }
             events::record_attached(
@@ -246,7 +247,7 @@ fn apply_command(
             && (it.effective_owner.is_none() || rules >= rules::EFFECTIVE_OWNER)
             && (it.caller.is_none() || rules >= rules::CALLER_NAMES)
             && (it.allowance.is_none() || rules >= rules::ALLOWANCES)
-            && it.event.as_ref().is_none_or(|event| rules >= event.kind.rules())
+            && it.optional_rules() <= rules
     });
     let Some(request) = request else { return Ok(Applied::Unknown) };
     if let Some(authorized) = request.accounts_version {
@@ -318,8 +319,8 @@ impl State<'_, '_> {
             Command::Grant { id, ttl_ms } => self.grant_as(*id, *ttl_ms),
             Command::KeepAlive { ids } => self.keep_alive(ids),
             Command::Revoke { id } => self.revoke(*id),
-            Command::Lock { name, lease, ttl_ms, owner, queue } => {
-                self.lock(name, *lease, *ttl_ms, owner, *queue)
+            Command::Lock { name, lease, ttl_ms, owner, queue, etcd } => {
+                self.lock(name, *lease, *ttl_ms, owner, *queue, *etcd)
             }
             Command::Unlock { name, ticket } => self.unlock(name, *ticket),
             Command::Txn(txn) => self.transact(txn),

@@ -33,6 +33,8 @@ pub(super) enum MetaPrefix {
     OwnSince = b'W',
     /// Who pays for a lease or claim: see `leases/allowance.rs`.
     Charge = b'c',
+    /// An etcd client's key in the queue of a lock: see `leases/contenders.rs`.
+    Contender = b'e',
     /// The holder of a lock, by name: see `leases/claims.rs`.
     LockHolder = b'l',
     /// A lease's claim on a lock, by lease and name.
@@ -45,7 +47,7 @@ pub(super) enum MetaPrefix {
 
 impl MetaPrefix {
     /// A prefix that is missing here makes the index check report its keys as unknown.
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Alarms,
         Self::Catalog,
         Self::Deletion,
@@ -59,6 +61,7 @@ impl MetaPrefix {
         Self::TermStarts,
         Self::OwnSince,
         Self::Charge,
+        Self::Contender,
         Self::LockHolder,
         Self::LeaseLock,
         Self::LockWaiter,

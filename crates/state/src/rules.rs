@@ -25,7 +25,7 @@
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
 //! | 10 | 0.7.0 | the roster stores who vouched for each member's key; a JWT belongs to the oldest issuer that has a binding for it |
 //! | 11 | 0.8.0 | heartbeats and their replies carry progress reports; the state records where its own revisions begin (`marks.rs`); increments |
-//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`); leases have their own queue (`expiry.rs`); sweeps keep young outcomes |
+//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`); leases have their own queue (`expiry.rs`); sweeps keep young outcomes; locks and etcd's contenders exclude each other (`leases/contenders.rs`); the effective owner of a caller without an owner scopes its idempotency keys |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -87,7 +87,6 @@ pub const RECOVERY_INCIDENTS: Rules = Rules(9);
 pub const RESTORE_INHERITS: Rules = Rules(9);
 /// The event [`crate::EventKind::AccountsChanged`].
 pub const ACCOUNT_EVENTS: Rules = Rules(9);
-/// A JWT has the roles of all bindings that it matches, and issuers may share an `iss`. Older nodes
 /// A retry finds its outcome even if the caller has become an operator since the first attempt.
 pub const OPERATOR_RETRIES: Rules = Rules(9);
 /// The state records where its own revisions begin, so a watch of one key can resume beyond the history.
@@ -100,6 +99,16 @@ pub const LEASE_QUEUE: Rules = Rules(12);
 pub const YOUNG_OUTCOMES: Rules = Rules(12);
 /// The state records where recent terms began, and a leader's first entry names its process.
 pub const TERM_STARTS: Rules = Rules(12);
+/// Every restore records [`crate::View::origins`]. Under older rules, other nodes may be restored by a
+/// release that does not.
+pub const RESTORE_ORIGINS: Rules = Rules(12);
+/// The state records etcd's contenders for locks, and claims have [`crate::Claim::etcd`].
+pub const CONTENDERS: Rules = Rules(12);
+/// An entry of a tokens file without an owner has its name as [`crate::Request::effective_owner`], which
+/// then scopes idempotency keys too.
+pub const DEFAULT_OWNERS: Rules = Rules(12);
+/// A listing's cursor can have a bound, which nodes with older rules reject.
+pub const RANGE_CURSORS: Rules = Rules(12);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

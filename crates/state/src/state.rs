@@ -259,7 +259,7 @@ impl<'t, 'd> State<'t, 'd> {
             value,
         };
         if let Some(old) = old {
-            self.detach(key, old.lease, old.expiry_ms)?;
+            self.detach(key, &old, lease)?;
         }
         self.attach(key, lease, expiry_ms)?;
         let mut bytes = Vec::new();
@@ -323,7 +323,7 @@ impl<'t, 'd> State<'t, 'd> {
         current: &Current,
     ) -> Result<(), StoreError> {
         let old = current.record(key)?;
-        self.detach(key, old.lease, old.expiry_ms)?;
+        self.detach(key, &old, 0)?;
         self.account(key, Usage::of(key, current.len), Usage::NONE)?;
         if !self.is_kept(at) {
             return self.history_lookup(|state| state.discard(Tree::Kv, key));
@@ -374,7 +374,7 @@ impl<'t, 'd> State<'t, 'd> {
         let stored = self.txn.get(Tree::Kv, key)?.ok_or_else(|| corrupt("record"))?;
         let old = decode(key, &stored)?;
         let lease = if expiry_ms == 0 { old.lease } else { 0 };
-        self.detach(key, old.lease, old.expiry_ms)?;
+        self.detach(key, &old, lease)?;
         self.attach(key, lease, expiry_ms)?;
         let mut bytes = Vec::new();
         Record { lease, expiry_ms, ..old }.encode(&mut bytes);
@@ -396,12 +396,17 @@ impl<'t, 'd> State<'t, 'd> {
         Ok(())
     }
 
-    fn detach(&mut self, key: &[u8], lease: u64, expiry_ms: u64) -> Result<(), StoreError> {
+    /// Removes a key's `old` record from the indexes. `next_lease` is that of its successor, or 0.
+    fn detach(&mut self, key: &[u8], old: &Record<'_>, next_lease: u64) -> Result<(), StoreError> {
+        let Record { lease, expiry_ms, .. } = *old;
         if expiry_ms != 0 {
             self.unset(Tree::Ttl, &key_expiry_key(expiry_ms, key), &[])?;
         }
         if lease != 0 {
             self.unset(Tree::Meta, &leases::attached_key(lease, key), &[])?;
+            if lease != next_lease {
+                self.remove_contender(key, lease)?;
+            }
         }
         Ok(())
     }

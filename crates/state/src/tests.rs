@@ -5,6 +5,7 @@ mod awaited;
 mod backup;
 mod bounded_work;
 mod catalog;
+mod contenders;
 mod deletions;
 mod events;
 mod expiry;

@@ -11,7 +11,7 @@ use super::history::changed_keys::ChangedKeys;
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::keys::range::Range;
 use super::leases::claims::{self, Claim};
-use super::leases::{self, Lease};
+use super::leases::{self, Lease, contenders};
 use super::meta_prefix::MetaPrefix;
 use super::record::{Record, decode};
 use super::trees::{Budgeted, as_slices, corrupt, prefix_bounds};
@@ -482,9 +482,18 @@ impl View {
         while waiting.len() < most
             && let Some((_, bytes)) = scan.next()?
         {
-            waiting.extend(Some(claim(bytes)?).filter(|it| !deletions.has_claim(it)));
+            let claim = claim(bytes)?;
+            if !deletions.has_claim(&claim) {
+                waiting.push(claim);
+            }
         }
         Ok(Some(LockView { holder, waiting }))
+    }
+
+    /// Whether an etcd client holds or awaits a lock.
+    pub fn has_contender(&self, name: &[u8]) -> Result<bool, StoreError> {
+        let source = &mut Budgeted::unlimited(&self.snapshot);
+        contenders::has_contender(source, &Deletions::of(&self.snapshot)?, name)
     }
 
     /// Finds the claim with this ticket: the holder of the lock, or a client in its queue, whose

@@ -22,6 +22,7 @@ mod catalog;
 mod checks;
 mod clients;
 mod commands;
+mod contenders;
 mod copies;
 mod events;
 mod faults;
@@ -338,6 +339,9 @@ pub(crate) struct Report {
     pub(crate) batches: u64,
     pub(crate) nested_txns: u64,
     pub(crate) increments: u64,
+    /// States in which a claim waited for an etcd client, and in which one held the lock alone.
+    pub(crate) waits_for_etcd: u64,
+    pub(crate) exclusive_holders: u64,
     pub(crate) history_compactions: u64,
     pub(crate) alarms: u64,
     /// Writes of batches that a quota rejected.
@@ -415,6 +419,8 @@ impl Report {
         self.batches += other.batches;
         self.nested_txns += other.nested_txns;
         self.increments += other.increments;
+        self.waits_for_etcd += other.waits_for_etcd;
+        self.exclusive_holders += other.exclusive_holders;
         self.history_compactions += other.history_compactions;
         self.alarms += other.alarms;
         self.over_quota += other.over_quota;

@@ -77,6 +77,7 @@ fn no_seed_loses_an_acknowledged_write() {
     let Report { batches, nested_txns, history_compactions, alarms, .. } = total;
     assert!(batches > seeds && nested_txns > seeds, "batches and nested transactions were checked");
     assert!(total.increments > seeds / 2, "increments were checked");
+    assert!(total.waits_for_etcd > seeds && total.exclusive_holders > seeds, "both APIs contend");
     assert!(history_compactions > seeds && alarms > seeds, "and compactions and alarms");
     assert!(total.over_quota > seeds, "quotas reject writes");
     assert!(total.reads_in_deletions > 10 * seeds, "deletions were deferred");

@@ -5,8 +5,7 @@
 //! the page read its responses. The `Host` header still has the attacker's name, so checking it
 //! stops the attack. IP addresses and `localhost` cannot be rebound.
 
-use super::index::Principal;
-use super::{AuthStore, Verb};
+use super::AuthStore;
 
 /// No stranger can register a name below these.
 const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "internal", "local", "svc"];
@@ -75,21 +74,6 @@ impl AuthStore {
                 WARN,
                 "tls.ca: anyone with a certificate from this CA is trusted as a node and has \
                  full access; set tls.names to the names in the nodes' certificates"
-            );
-        }
-        let has =
-            |token: &Principal, verb| token.rights.iter().any(|right| right.verbs.contains(&verb));
-        let makes_leases =
-            |token: &&Principal| has(token, Verb::Lease) && !has(token, Verb::Operate);
-        let tokens = self.file().into_iter().flat_map(|file| &file.tokens);
-        let some: Vec<_> = tokens.map(|(_, token)| token).filter(makes_leases).collect();
-        if some.len() > 1
-            && let Some(token) = some.iter().find(|token| token.owner.is_empty())
-        {
-            telemetry::log!(
-                WARN,
-                token = %token.name,
-                "auth.tokens: other tokens can change this token's leases; give it an owner"
             );
         }
     }

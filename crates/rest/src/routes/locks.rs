@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::Request;
-use axum::http::Method;
-use axum::http::Uri;
+use axum::http::{HeaderMap, HeaderName, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -14,7 +13,7 @@ use utoipa::openapi::path::{Parameter, ParameterIn};
 
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
-use super::write::write_options;
+use super::write::{single, write_options};
 use crate::declared::{Declared, routes};
 use crate::routes::pages::percent_encode;
 use crate::routes::write::{WriteHeaders, lease_ttl_ms};
@@ -42,6 +41,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 
 const PREFIX: &str = "/v1/locks/";
 
+const ETCD_QUEUE: HeaderName = HeaderName::from_static(api::headers::ETCD_QUEUE);
 const BODY_MAX: u64 = 64 << 10;
 /// The most waiting clients that are listed and counted.
 const WAITERS_MAX: usize = 1000;
@@ -120,6 +120,7 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         owner,
         wait: None,
         stay_queued,
+        etcd: false,
         has_idempotency_key: false,
         asked_at: Instant::now(),
     };
@@ -130,6 +131,16 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         }
         Some(_) => refused(format!("wait must be at most {}", show_duration(most))),
         None => refused(format!("wait must be a duration such as 500ms or 10s, not {:?}", &*text)),
+    }
+}
+
+fn joins_etcd_queue(headers: &HeaderMap) -> Result<bool, ApiError> {
+    match single(headers, &ETCD_QUEUE)? {
+        None => Ok(false),
+        Some(value) if value == b"true" => Ok(true),
+        Some(_) => {
+            Err(ApiError::BadRequest(format!("header {ETCD_QUEUE}: the value must be true")))
+        }
     }
 }
 
@@ -164,6 +175,7 @@ parameters! {
         TakeParameters,
         ("Idempotency-Key" = Option<String>, Header, description = "1 to 255 bytes that identify the request: a retry is not executed, but gets the first response, with `Idempotency-Replayed: true`"),
         ("Mmapd-Fence" = Option<String>, Header, description = "`NAME;TOKEN`: execute the request only if this other lock is held with this token"),
+        ("Mmapd-Etcd-Queue" = Option<String>, Header, description = "`true`: the client will itself wait in etcd's queue of this name, with the key `NAME/LEASE`. The response then does not wait for etcd's clients, and they are not rejected"),
     ),
     request_body = LockRequest,
     responses(
@@ -194,6 +206,7 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let mut options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
+    options.etcd = joins_etcd_queue(&head.headers)?;
     options.has_idempotency_key = write.idempotency_key.is_some();
     let attempt = locks::request(&context, write, &name, &options).await?.result;
     InFlightPermit::exchange(&head.extensions, waiter);
@@ -214,7 +227,7 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
 
 /// Read a lock
 ///
-/// Returns the holder and the waiting clients. 404 means that the lock is free.
+/// Returns the holder and the waiting clients. 404 means that the lock is free, or held by an etcd client.
 #[utoipa::path(
     get, path = "/v1/locks/{name}", operation_id = "getLock", tag = "locks",
     params(
@@ -223,7 +236,7 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     ),
     responses(
         (status = 200, body = LockInfo, description = "the lock is held"),
-        (status = 404, description = "`not-found`: the lock is free"),
+        (status = 404, description = "`not-found`: the lock is free, or held by an etcd client"),
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
@@ -237,7 +250,9 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
     }
     let view = reader.view(&context, reading.options(&context)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
-        return Err(ApiError::NotFound("the lock is not held".into()).into());
+        let is_taken = view.has_contender(&name)?;
+        let why = if is_taken { "an etcd client holds this lock" } else { "the lock is not held" };
+        return Err(ApiError::NotFound(why.into()).into());
     };
     let waiting: Vec<Waiter> = lock.waiting.into_iter().map(|it| waiter(&view, it)).collect();
     let holder = holder(&view, &name, lock.holder);

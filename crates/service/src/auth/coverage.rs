@@ -117,7 +117,14 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
         8 => Command::Revoke { id: lease },
         9 => {
             let lease = [0, lease][below(2)];
-            Command::Lock { name, lease, ttl_ms: 1000, owner: String::new(), queue: prev }
+            Command::Lock {
+                name,
+                lease,
+                ttl_ms: 1000,
+                owner: String::new(),
+                queue: prev,
+                etcd: false,
+            }
         }
         10 => {
             let lock = view.lock(&name, 0).expect("intact");

@@ -29,6 +29,8 @@ pub struct LockOptions {
     pub wait: Option<Duration>,
     /// The place in the queue outlives the request.
     pub stay_queued: bool,
+    /// See [`Claim::etcd`].
+    pub etcd: bool,
     /// A retry finds the same lease and the same place in the queue.
     pub has_idempotency_key: bool,
     /// When this node received the request.
@@ -57,6 +59,7 @@ pub async fn request(
         ttl_ms: lock.ttl_ms,
         owner: lock.owner.clone(),
         queue: lock.wait.is_some(),
+        etcd: lock.etcd,
     };
     let committed = propose(context, options, command).await?;
     typed!(committed,
@@ -91,9 +94,14 @@ pub async fn claim(
         }
     };
     match (token, options.wait) {
-        (Some(token), _) => {
-            Ok(Claim { ticket, token, lease, owner: options.owner, since_ms: None })
-        }
+        (Some(token), _) => Ok(Claim {
+            ticket,
+            token,
+            lease,
+            owner: options.owner,
+            since_ms: None,
+            etcd: options.etcd,
+        }),
         // Another request with the same lease is waiting.
         (None, None) => Err(conflict(context, name, None)),
         (None, Some(wait)) => {
@@ -161,8 +169,14 @@ async fn wait_in_queue(
 /// A conflict that names the holder, if this replica knows it. `token` is the one that the
 /// leader gave.
 fn conflict(context: &RequestContext, name: &[u8], token: Option<u64>) -> ApiError {
-    let known = context.handle.local_view().ok().and_then(|view| view.lock(name, 0).ok()?);
-    let holder = known.map(|lock| lock.holder);
+    let view = context.handle.local_view().ok();
+    let holder = view.as_ref().and_then(|view| view.lock(name, 0).ok()?).map(|lock| lock.holder);
+    if token.is_none()
+        && holder.is_none()
+        && view.is_some_and(|view| view.has_contender(name).unwrap_or(false))
+    {
+        return ApiError::of(Applied::HeldByEtcd);
+    }
     let holder = holder.filter(|holder| token.is_none_or(|token| token == holder.token));
     let token = token.or(holder.as_ref().map(|holder| holder.token));
     let owner = holder.map(|holder| holder.owner).filter(|owner| !owner.is_empty());

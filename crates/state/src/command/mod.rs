@@ -37,6 +37,9 @@ pub const DELETE_MAX: u64 = 100_000;
 /// Maximum nesting depth of transactions, including the outermost.
 pub const NESTING_MAX: usize = 32;
 
+/// The [`Request::effective_owner`] of users from etcd's API. No configured owner has a control character.
+pub const ETCD_USERS: Bytes = Bytes::from_static(b"\x01etcd");
+
 /// A command with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -101,17 +104,49 @@ impl Request {
         self.caller = (changes_keys && !name.is_empty()).then(|| Bytes::copy_from_slice(name));
     }
 
-    /// The rules that the fields beside the command need. No request is made under older rules than
+    /// The rules that the fields need which [`Self::restrict_to`] can remove.
+    pub(crate) fn optional_rules(&self) -> Rules {
+        let of_event = self.event.as_ref().map(|event| event.kind.rules());
+        let is_shared = matches!(self.command, Command::Lock { etcd: true, .. });
+        of_event.max(is_shared.then_some(rules::CONTENDERS)).unwrap_or_default()
+    }
+
+    /// The rules under which the request keeps all its fields. No request is made under older rules than
     /// those of the previous release.
     #[must_use]
     pub fn metadata_rules(&self) -> Rules {
-        let of_event = self.event.as_ref().map(|event| event.kind.rules());
-        of_event.unwrap_or_default().max(rules::PREVIOUS_RULES)
+        let oldest = if self.grants_to_default_owner() {
+            rules::DEFAULT_OWNERS
+        } else {
+            rules::PREVIOUS_RULES
+        };
+        self.optional_rules().max(oldest)
+    }
+
+    /// Whether the command can create a lease that the previous release would not let its caller renew.
+    fn grants_to_default_owner(&self) -> bool {
+        self.effective_owner.as_ref().is_some_and(|owner| *owner != ETCD_USERS)
+            && self.owner.as_ref().is_some_and(Bytes::is_empty)
+            && self.command.creates_lease()
     }
 
     /// Removes the fields that a cluster with these rules cannot decode.
     pub fn restrict_to(&mut self, active: Rules) {
         self.event.take_if(|event| active < event.kind.rules());
+        if let Command::Lock { etcd, .. } = &mut self.command {
+            *etcd &= active >= rules::CONTENDERS;
+        }
+        if active < rules::DEFAULT_OWNERS && self.grants_to_default_owner() {
+            self.effective_owner = None;
+        }
+    }
+
+    /// The owner that scopes the idempotency key under the `active` rules.
+    #[must_use]
+    pub fn outcome_owner(&self, active: Rules) -> Option<&Bytes> {
+        let has_default =
+            active >= rules::DEFAULT_OWNERS && self.owner.as_ref().is_some_and(Bytes::is_empty);
+        if has_default { self.lease_scope() } else { self.owner.as_ref() }
     }
 
     /// The owner whose leases the caller may use. `None`: all leases.
@@ -212,6 +247,8 @@ pub enum Command {
         owner: String,
         /// Join the queue if the lock is taken.
         queue: bool,
+        /// See [`crate::Claim::etcd`].
+        etcd: bool,
     },
     /// Release a lock, or leave its queue.
     Unlock {
@@ -736,6 +773,10 @@ pub enum Applied {
         /// The current token.
         token: u64,
     },
+    /// An etcd client holds the lock.
+    HeldByEtcd,
+    /// The transaction would make an etcd client a second holder of this lock. Nothing changed.
+    Excluded { name: Bytes },
     /// The lock was released, or the request left its queue.
     Unlocked {
         /// The revision of the change.

@@ -16,7 +16,7 @@ pub(super) mod retention;
 use bytes::Bytes;
 
 use super::command::query::Found;
-use super::command::{Applied, Idempotency, OpResult};
+use super::command::{Applied, Idempotency, OpResult, Request};
 use super::rules::OPERATOR_RETRIES;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
@@ -108,7 +108,11 @@ fn strip_result(result: &mut OpResult) {
     }
 }
 
-impl State<'_, '_> {
+impl<'t> State<'t, '_> {
+    fn outcome_owner(&self) -> Option<&'t Bytes> {
+        self.request.outcome_owner(self.txn.state().rules)
+    }
+
     /// Returns the outcome of an earlier request with this idempotency key.
     pub(super) fn stored_outcome(
         &mut self,
@@ -116,15 +120,17 @@ impl State<'_, '_> {
     ) -> Result<Option<Applied>, StoreError> {
         let fingerprint = idempotency.fingerprint.to_le_bytes();
         let is_same = |stored: &[u8]| stored.first_chunk() == Some(&fingerprint);
-        let name = scoped(self.request.owner.as_ref(), &idempotency.key);
+        let name = scoped(self.outcome_owner(), &idempotency.key);
         let mut stored = self.txn.get(Tree::Session, &outcome_key(&name))?;
         if stored.as_deref().is_some_and(|stored| !is_same(stored)) {
             return Ok(Some(Applied::OtherRequest));
         }
-        if stored.is_none()
-            && let Some(former) = self.former_name(&idempotency.key)
-        {
-            let outcome = self.txn.get(Tree::Session, &outcome_key(&former))?;
+        for former in self.former_owners() {
+            if stored.is_some() {
+                break;
+            }
+            let outcome =
+                self.txn.get(Tree::Session, &outcome_key(&scoped(former, &idempotency.key)))?;
             stored = outcome.filter(|stored| is_same(stored));
         }
         let Some(stored) = stored else { return Ok(None) };
@@ -134,14 +140,18 @@ impl State<'_, '_> {
         Ok(Some(Applied::Replayed(Box::new(first))))
     }
 
-    /// The stored form of `key` if the caller has gained or lost the right to bypass ownership checks
-    /// since the original request, or if that request predates the scoping of keys.
-    fn former_name(&self, key: &Bytes) -> Option<Bytes> {
-        if self.request.owner.is_some() {
-            return Some(scoped(None, key));
-        }
-        let owner = self.request.effective_owner.as_ref()?;
-        (self.txn.state().rules >= OPERATOR_RETRIES).then(|| scoped(Some(owner), key))
+    /// The owners that the original request may have had instead. The caller may have gained or lost
+    /// the right to bypass ownership checks since then, or the request may predate the scoping of keys
+    /// or the caller's default owner.
+    fn former_owners(&self) -> impl Iterator<Item = Option<&'t Bytes>> + use<'t> {
+        let Request { owner, effective_owner, .. } = self.request;
+        let finds_owner = self.txn.state().rules >= OPERATOR_RETRIES && effective_owner.is_some();
+        let other_right = match owner {
+            Some(_) => Some(None),
+            None => finds_owner.then_some(effective_owner.as_ref()),
+        };
+        let has_default = self.outcome_owner() != owner.as_ref();
+        other_right.into_iter().chain(has_default.then_some(owner.as_ref()))
     }
 
     /// Stores the outcome of a request.
@@ -162,7 +172,7 @@ impl State<'_, '_> {
             &self.now_ms.to_le_bytes(),
             &bytes,
         ]);
-        let name = scoped(self.request.owner.as_ref(), &idempotency.key);
+        let name = scoped(self.outcome_owner(), &idempotency.key);
         self.set(Tree::Session, &outcome_key(&name), &stored, None)?;
         self.set(Tree::Session, &order_key(&name, self.revision), &name, None)?;
         let weight = weight(&name, &stored);
@@ -186,7 +196,7 @@ impl State<'_, '_> {
 }
 
 impl View {
-    /// Is an outcome stored for this idempotency key of [`crate::Request::owner`]?
+    /// Is an outcome stored for this idempotency key of [`Request::outcome_owner`]?
     pub fn has_outcome(&self, owner: Option<&Bytes>, key: &Bytes) -> Result<bool, StoreError> {
         Ok(self.snapshot.get(Tree::Session, &outcome_key(&scoped(owner, key)))?.is_some())
     }

@@ -123,7 +123,8 @@ impl View {
         let Some(idempotency) = &request.idempotency else { return Ok(None) };
         // Sweeps begin beyond their slack, and need some time.
         let limit = quota.max(slack(slack(idempotency_bytes)));
-        let (actual, owner) = (self.snapshot.state().session_bytes, request.owner.as_ref());
+        let (actual, owner) =
+            (self.snapshot.state().session_bytes, request.outcome_owner(self.rules()));
         if actual <= limit
             || self.rules() < rules::YOUNG_OUTCOMES
             || !request.command.returns_values()

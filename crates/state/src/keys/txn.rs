@@ -3,6 +3,8 @@
 //! The state machine cannot undo part of a batch of entries. So it first makes a [`Plan`] of all
 //! steps that will run, and checks whether they are possible.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::meter::{Cost, Meter, Stopped};
@@ -127,6 +129,8 @@ struct Plan<'a> {
     steps: Vec<&'a Op>,
     /// The branch taken by each transaction on the path.
     branches: Vec<bool>,
+    /// The keys whose create revision one of them compares with 0, as etcd's locks do.
+    compared_with_0: BTreeSet<&'a Bytes>,
 }
 
 impl<'a> Plan<'a> {
@@ -139,6 +143,9 @@ impl<'a> Plan<'a> {
         let mut succeeded = true;
         for compare in &txn.compares {
             succeeded = succeeded && keys.compare(compare, meter)?;
+            if let Subject::CreateRevision(_, 0) = compare.what {
+                self.compared_with_0.extend(compare.range.only_key());
+            }
         }
         self.branches.push(succeeded);
         for op in txn.branch(succeeded) {
@@ -199,9 +206,16 @@ impl<'d> State<'_, 'd> {
         if let Some(refused) = self.refuse(&plan.steps)? {
             return Ok(refused);
         }
+        let contenders = match self.new_contenders(&plan.steps, &plan.compared_with_0)? {
+            Ok(contenders) => contenders,
+            Err(refused) => return Ok(refused),
+        };
         self.measure(&plan.steps, txn.whole, &mut meter)?;
         if let Some(refused) = self.check_txn_quotas(&plan.steps)? {
             return Ok(refused);
+        }
+        for contender in contenders {
+            self.add_contender(contender)?;
         }
         let mut answers = Answers::of(txn);
         let mut results = Vec::with_capacity(plan.steps.len());

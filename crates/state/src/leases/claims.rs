@@ -9,13 +9,16 @@
 //! | `o`, lease, name | the ticket of the lease's claim |
 //!
 //! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
-//! rules 4 the byte [`TIMED`] and a time (u64) come before the owner.
+//! rules 4 the byte [`TIMED`] and a time (u64) come before the owner. Since rules 12 the byte
+//! [`ETCD`] may precede these.
 
 use crate::meta_prefix::MetaPrefix;
 use crate::trees::tree_key;
 
 /// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
 const TIMED: u8 = 0xff;
+/// Marks a claim with [`Claim::etcd`]. This byte is invalid in UTF-8 too.
+const ETCD: u8 = 0xfe;
 
 /// The holder of a lock, or a client in its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,19 +34,23 @@ pub struct Claim {
     /// The replicated time at which the client acquired the lock or joined the queue. `None` for
     /// claims from before rules 4.
     pub since_ms: Option<u64>,
+    /// The client also queues as etcd's clients do, once it has this lock: see `contenders.rs`.
+    pub etcd: bool,
 }
 
 impl Claim {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let numbers = [self.ticket, self.token, self.lease].map(u64::to_le_bytes);
         let time = self.since_ms.map(|ms| [&[TIMED][..], &ms.to_le_bytes()].concat());
-        [numbers.as_flattened(), &time.unwrap_or_default(), self.owner.as_bytes()].concat()
+        let etcd: &[u8] = if self.etcd { &[ETCD] } else { &[] };
+        [numbers.as_flattened(), etcd, &time.unwrap_or_default(), self.owner.as_bytes()].concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (ticket, rest) = bytes.split_first_chunk::<8>()?;
         let (token, rest) = rest.split_first_chunk::<8>()?;
         let (lease, rest) = rest.split_first_chunk::<8>()?;
+        let (etcd, rest) = rest.strip_prefix(&[ETCD]).map_or((false, rest), |rest| (true, rest));
         let (since_ms, owner) = match rest.strip_prefix(&[TIMED]) {
             Some(rest) => {
                 let (time, owner) = rest.split_first_chunk::<8>()?;
@@ -57,6 +64,7 @@ impl Claim {
             lease: u64::from_le_bytes(*lease),
             owner: String::from_utf8(owner.to_vec()).ok()?,
             since_ms,
+            etcd,
         })
     }
 }

@@ -1,6 +1,8 @@
 //! Locks with a queue and with fencing tokens. A client may be paused while its lock passes to
 //! another client. So its writes carry the token of the lock, and the state machine rejects them if
 //! the token is no longer current.
+//!
+//! A queue has no holder only while its first claim waits for etcd's clients: see `contenders.rs`.
 
 use super::allowance::{LEASE_BYTES, claim_bytes};
 use super::claims::{
@@ -19,7 +21,7 @@ impl State<'_, '_> {
     }
 
     /// The holder of a lock, after releasing any claims of revoked leases.
-    fn holder(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+    pub(super) fn holder(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
         loop {
             match self.claim(&lock_key(name))? {
                 Some(held) if self.deletions.has_claim(&held) => self.release(name, &held)?,
@@ -70,6 +72,7 @@ impl State<'_, '_> {
         ttl_ms: u64,
         owner: &str,
         queue: bool,
+        etcd: bool,
     ) -> Result<Applied, StoreError> {
         if lease != 0 && self.lease(lease)?.is_none() {
             return Ok(Applied::NoLease { id: lease });
@@ -84,6 +87,12 @@ impl State<'_, '_> {
         }
         if let Some(held) = held.as_ref().filter(|_| !queue) {
             return Ok(Applied::Held { token: held.token });
+        }
+        let waits_for_etcd = held.is_none()
+            && self.knows_contenders()
+            && (self.first_waiter(name)?.is_some() || self.waits_for_etcd(name, etcd)?);
+        if waits_for_etcd && !queue {
+            return Ok(Applied::HeldByEtcd);
         }
         let ticket = self.revision;
         // `unlock` revokes a lease whose id was generated from the ticket, so a client-chosen id
@@ -107,14 +116,18 @@ impl State<'_, '_> {
             // An earlier lease with this id may still be in the queue.
             self.release_if_ended(lease, name)?;
         }
-        let token = if held.is_some() { 0 } else { ticket };
-        let claim =
-            Claim { ticket, token, lease, owner: owner.to_owned(), since_ms: self.claim_time() };
+        let token = if held.is_some() || waits_for_etcd { 0 } else { ticket };
+        let (owner, since_ms) = (owner.to_owned(), self.claim_time());
+        let claim = Claim { ticket, token, lease, owner, since_ms, etcd };
         let at = if token == 0 { waiting_key(name, ticket) } else { lock_key(name) };
         self.set(Tree::Meta, &at, &claim.encode(), None)?;
         let owned = lease_lock_key(lease, name);
         self.set(Tree::Meta, &owned, &ticket.to_le_bytes(), None)?;
         self.charge_for(&owned, bytes)?;
+        if waits_for_etcd && !self.deletions.is_empty() {
+            // The claim ahead may have been that of the earlier lease.
+            self.grant_if_free(name)?;
+        }
         Ok(Applied::Locked { ticket, token: (token != 0).then_some(token), lease })
     }
 
@@ -141,18 +154,37 @@ impl State<'_, '_> {
         let owned = lease_lock_key(claim.lease, name);
         self.unset(Tree::Meta, &owned, &claim.ticket.to_le_bytes())?;
         self.refund(&owned)?;
-        if claim.token == 0 {
-            return self.unset(Tree::Meta, &waiting_key(name, claim.ticket), &claim.encode());
+        if claim.token != 0 {
+            return self.grant_next(name, Some(claim));
         }
-        let lock = lock_key(name);
-        let Some((at, waiting)) = self.collect_prefix(Tree::Meta, &queue_prefix(name), 1)?.pop()
-        else {
-            return self.unset(Tree::Meta, &lock, &claim.encode());
-        };
-        let next = Claim::decode(&waiting).ok_or_else(|| corrupt("lock"))?;
-        let next = Claim { token: self.revision, since_ms: self.claim_time(), ..next };
-        self.unset(Tree::Meta, &at, &waiting)?;
-        self.set(Tree::Meta, &lock, &next.encode(), Some(&claim.encode()))
+        self.unset(Tree::Meta, &waiting_key(name, claim.ticket), &claim.encode())?;
+        self.grant_if_free(name)
+    }
+
+    /// Gives a lock without a holder to the first claim in its queue, unless that must still wait.
+    pub(super) fn grant_if_free(&mut self, name: &[u8]) -> Result<(), StoreError> {
+        if self.knows_contenders() && self.txn.size(Tree::Meta, &lock_key(name))?.is_none() {
+            self.grant_next(name, None)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the `previous` holder with the first claim in the queue, or with none if that must wait.
+    fn grant_next(&mut self, name: &[u8], previous: Option<&Claim>) -> Result<(), StoreError> {
+        let (lock, previous) = (lock_key(name), previous.map(Claim::encode));
+        if let Some(next) = self.first_waiter(name)?
+            && !self.waits_for_etcd(name, next.etcd)?
+        {
+            self.unset(Tree::Meta, &waiting_key(name, next.ticket), &next.encode())?;
+            let next = Claim { token: self.revision, since_ms: self.claim_time(), ..next };
+            return self.set(Tree::Meta, &lock, &next.encode(), previous.as_deref());
+        }
+        previous.map_or(Ok(()), |previous| self.unset(Tree::Meta, &lock, &previous))
+    }
+
+    fn first_waiter(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+        let first = self.collect_prefix(Tree::Meta, &queue_prefix(name), 1)?.pop();
+        first.map(|(_, stored)| Claim::decode(&stored).ok_or_else(|| corrupt("lock"))).transpose()
     }
 
     /// Removes up to `most` claims of a lease that has ended.

@@ -7,6 +7,7 @@
 
 pub(crate) mod allowance;
 pub(crate) mod claims;
+pub(crate) mod contenders;
 mod locks;
 mod writes;
 

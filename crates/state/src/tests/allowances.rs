@@ -16,7 +16,14 @@ fn grant(id: u64) -> Command {
 }
 
 fn wait_for_lock(lease: u64) -> Command {
-    Command::Lock { name: "l".into(), lease, ttl_ms: 10, owner: String::new(), queue: true }
+    Command::Lock {
+        name: "l".into(),
+        lease,
+        ttl_ms: 10,
+        owner: String::new(),
+        queue: true,
+        etcd: false,
+    }
 }
 
 #[test]

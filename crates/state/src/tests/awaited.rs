@@ -49,6 +49,7 @@ fn a_lock_wakes_only_the_waiter_whose_place_changes() {
         ttl_ms: 60_000,
         owner: String::new(),
         queue: true,
+        etcd: false,
     };
     let [holder, first, second] = [(); 3].map(|()| {
         let Applied::Locked { ticket, lease, .. } = machine.run(lock()) else { panic!("no claim") };

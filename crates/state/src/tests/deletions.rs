@@ -62,7 +62,7 @@ fn the_history_may_end_before_all_keys_are_removed() {
 
 fn lock(name: u8, lease: u64) -> Command {
     let name = Bytes::from(vec![name]);
-    Command::Lock { name, lease, ttl_ms: 1 << 30, owner: String::new(), queue: true }
+    Command::Lock { name, lease, ttl_ms: 1 << 30, owner: String::new(), queue: true, etcd: false }
 }
 
 fn holder(machine: &Machine, name: u8) -> Option<Claim> {

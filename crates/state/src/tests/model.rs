@@ -170,24 +170,29 @@ impl Model {
         self.lease_owner =
             request.effective_owner.clone().or(self.owner.clone()).unwrap_or_default();
         self.nth = 0;
+        let has_default = self.rules >= Rules(12) && request.owner == Some(Bytes::new());
+        let owner =
+            if has_default { Some(self.lease_owner.clone()) } else { request.owner.clone() };
+        let name_of = |idempotency: &Idempotency| scoped(owner.as_ref(), &idempotency.key);
         if let Some(idempotency) = &request.idempotency {
             let known = |name: &Bytes| self.outcomes.iter().find(|known| known.name == *name);
             let is_same = |known: &&Outcome| known.fingerprint == idempotency.fingerprint;
-            let own = known(&scoped(request.owner.as_ref(), &idempotency.key));
+            let own = known(&name_of(idempotency));
             if own.is_some_and(|known| !is_same(&known)) {
                 return Applied::OtherRequest;
             }
             let is_operator = request.owner.is_none() && self.rules >= Rules(9);
             let former =
                 scoped(request.effective_owner.as_ref().filter(|_| is_operator), &idempotency.key);
-            if let Some(first) = own.or_else(|| known(&former).filter(is_same)) {
+            let formers = [former, scoped(request.owner.as_ref(), &idempotency.key)];
+            if let Some(first) = own.or_else(|| formers.iter().filter_map(known).find(is_same)) {
                 return Applied::Replayed(Box::new(first.outcome.clone()));
             }
         }
         let outcome = self.execute(index, request);
         if let Some(idempotency) = &request.idempotency {
             self.outcomes.push(Outcome {
-                name: scoped(request.owner.as_ref(), &idempotency.key),
+                name: name_of(idempotency),
                 fingerprint: idempotency.fingerprint,
                 revision: index,
                 time_ms: self.now_ms,
@@ -245,7 +250,7 @@ impl Model {
                 let deleted = self.end(index, *id);
                 Applied::Revoked { deleted, revision: self.revision }
             }
-            Command::Lock { name, lease, ttl_ms, owner, queue } => {
+            Command::Lock { name, lease, ttl_ms, owner, queue, .. } => {
                 self.lock(index, name, *lease, *ttl_ms, owner, *queue)
             }
             Command::Unlock { name, ticket } => self.unlock(index, name, *ticket),
@@ -535,6 +540,7 @@ impl Model {
             lease,
             owner: owner.to_owned(),
             since_ms: (self.rules >= Rules(4)).then_some(self.now_ms),
+            etcd: false,
         };
         self.locks.entry(name.clone()).or_default().push(claim);
         Applied::Locked { ticket: index, token, lease }

@@ -39,7 +39,7 @@ fn request(rng: &mut Rng, team: usize, leases: &[u64]) -> Request {
         8 | 9 => {
             let lease = [0, lease][below(2)];
             let (owner, queue) = (String::new(), below(2) == 0);
-            Command::Lock { name: lock, lease, ttl_ms: 50, owner, queue }
+            Command::Lock { name: lock, lease, ttl_ms: 50, owner, queue, etcd: false }
         }
         10 => Command::Unlock { name: lock, ticket: lease },
         _ => {
@@ -138,7 +138,14 @@ fn nobody_can_keep_others_from_new_leases() {
         let Applied::Granted(granted) = outcome else { panic!("{outcome:?}") };
         assert_eq!(granted.id, drawn_ids(revision)[1]);
         let name = Bytes::from_static(b"l");
-        let lock = Command::Lock { name, lease: 0, ttl_ms: 9, owner: String::new(), queue: false };
+        let lock = Command::Lock {
+            name,
+            lease: 0,
+            ttl_ms: 9,
+            owner: String::new(),
+            queue: false,
+            etcd: false,
+        };
         let outcome = machine.ask(of("blue", lock));
         let Applied::Locked { ticket, lease, .. } = outcome else { panic!("{outcome:?}") };
         machine.ask(of("blue", Command::Unlock { name: Bytes::from_static(b"l"), ticket }));
@@ -259,4 +266,28 @@ fn an_operator_replays_only_the_same_request_of_its_owner_from_rules_9_on() {
         assert_ne!(retry, Applied::OtherRequest);
         assert_eq!(retry == Applied::Replayed(Box::new(first)), is_replayed, "{rules} {owner}");
     }
+}
+
+#[test]
+fn a_default_owner_begins_with_its_rules_and_keeps_earlier_leases_and_outcomes() {
+    use crate::rules::DEFAULT_OWNERS;
+    let by = |name: &'static str, command: Command| Request {
+        owner: Some(Bytes::new()),
+        effective_owner: Some(name.into()),
+        idempotency: Some(Idempotency { key: "invoice".into(), fingerprint: name.len() as u128 }),
+        ..command.into()
+    };
+    let grant = |id| Command::Grant { id, ttl_ms: 50 };
+    let mut machine = Machine::with_rules(PREVIOUS_RULES);
+    let mut first = by("red", grant(7));
+    assert_eq!(first.metadata_rules(), DEFAULT_OWNERS);
+    first.restrict_to(PREVIOUS_RULES);
+    let granted = machine.ask(first);
+    machine.begin_rules(DEFAULT_OWNERS);
+    assert_eq!(machine.ask(by("red", grant(7))), Applied::Replayed(Box::new(granted)));
+    assert!(matches!(machine.ask(by("blue", grant(8))), Applied::Granted(_)), "its own key");
+    let renewal =
+        Request { idempotency: None, ..by("red", Command::KeepAlive { ids: vec![7, 8] }) };
+    assert_eq!(machine.ask(renewal), Applied::KeptAlive { ttls_ms: vec![Some(50), None] });
+    machine.assert_consistent();
 }

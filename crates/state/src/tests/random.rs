@@ -278,6 +278,7 @@ impl Draw<'_> {
                     ttl_ms: self.ttl_ms(),
                     owner: "someone".to_owned(),
                     queue: !self.one_in(4),
+                    etcd: false,
                 }
             }
             19 | 20 => {

@@ -4,7 +4,7 @@ use super::*;
 
 fn lock(name: &'static [u8], lease: u64, queue: bool) -> Command {
     let (name, owner) = (Bytes::from_static(name), String::new());
-    Command::Lock { name, lease, ttl_ms: 50, owner, queue }
+    Command::Lock { name, lease, ttl_ms: 50, owner, queue, etcd: false }
 }
 
 fn unlock(name: &'static [u8], ticket: u64) -> Command {

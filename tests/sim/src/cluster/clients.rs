@@ -115,7 +115,14 @@ impl Sim {
             3 => Command::Grant { id: 0, ttl_ms },
             4 => Command::KeepAlive { ids: vec![lease] },
             5 => Command::Revoke { id: lease },
-            6 => Command::Lock { name, lease, ttl_ms, owner: String::new(), queue: true },
+            6 => Command::Lock {
+                name,
+                lease,
+                ttl_ms,
+                owner: String::new(),
+                queue: true,
+                etcd: false,
+            },
             7 => Command::Unlock { name, ticket: lease },
             8 => Command::DeleteRange { range: KeyRange::prefix(b"x") },
             // More keys expire together than one entry deletes.

@@ -177,6 +177,9 @@ impl Sim {
         if !self.is_running(node) {
             return Ok(());
         }
+        if self.model.rules >= state::rules::CONTENDERS && self.rng.below(3) == 0 {
+            return self.contend(node);
+        }
         let nth = self.sent.len();
         let can_increment = self.model.rules >= state::rules::INCREMENTS;
         let command =
@@ -247,6 +250,9 @@ impl Sim {
             return Ok(());
         }
         self.model.events.compare(&view).map_err(Violation)?;
+        if self.plan.commands {
+            self.check_one_holder(&view)?;
+        }
         // A comparison costs more than an event, so most states are left out.
         if !self.plan.commands || self.rng.below(if is_deleting { 3 } else { 16 }) > 0 {
             return Ok(());

@@ -65,7 +65,7 @@ impl Sim {
             // Asking for the lock does not renew the lease.
             Keeper { token: None, lease, .. } if keeper == 0 && !is_due => {
                 let (name, owner) = (kept.lock_name(), String::new());
-                Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
+                Command::Lock { name, lease, ttl_ms: 0, owner, queue: false, etcd: false }
             }
             // The other leases do not exist.
             Keeper { lease, .. } if is_due && keeper == 0 => {

@@ -64,7 +64,7 @@ fn write_keys(world: &mut World, count: u64, bytes: usize, ttl_ms: u64) -> u64 {
 
 fn lock(world: &mut World, ttl_ms: u64) -> u64 {
     let (name, owner) = ("job".into(), String::new());
-    propose(world, &Command::Lock { name, lease: 0, ttl_ms, owner, queue: false })
+    propose(world, &Command::Lock { name, lease: 0, ttl_ms, owner, queue: false, etcd: false })
 }
 
 fn is_locked(world: &World) -> bool {

@@ -1,29 +1,19 @@
 """Takes part in etcd's locks and elections: each client writes `NAME/LEASE`, and the oldest key below `NAME/` wins."""
 
-from contextlib import suppress
-
 from .._clock import now
-from .._errors import Conflict, Error, LockLost, log
-from .._protocol import Request
-from .._values import Entry, Value, key_text
+from .._errors import Conflict, Error, LockLost
+from .._values import Value
 from .keys import Keys
 from .leases import Lease
 from .runtime import sleep
 
 # Only the holder of our own lock polls.
 _POLL = 0.25
-# How many keys the warning looks at, and how long that may take.
-_SAMPLE = 32
-_PATIENCE = 2.0
-
-
-def _key(name: str, lease: int) -> str:
-    return f"{name}/{lease:x}"
 
 
 async def campaign(fenced: Keys, name: str, lease: Lease, value: Value, end: float) -> str:
     """Waits until the lease also holds etcd's lock, and returns its key."""
-    key = _key(name, lease.id)
+    key = f"{name}/{lease.id:x}"
     timeout = fenced._transport.timeout
     while not lease.lost:
         queue = await fenced.list(f"{name}/", keys_only=True, timeout=timeout)
@@ -42,15 +32,3 @@ async def campaign(fenced: Keys, name: str, lease: Lease, value: Value, end: flo
         else:
             await sleep(_POLL)
     raise LockLost(f"the lease was lost while waiting for the lock {name!r}")
-
-
-async def warn_about_etcd(lease: Lease, full_name: bytes) -> None:
-    name = key_text(full_name)
-    request = Request("GET", "/v1/keys", {"prefix": full_name + b"/", "keys_only": "true", "limit": _SAMPLE})
-    request.deadline = 0
-    request.end = now() + _PATIENCE
-    # The role may lack read permission.
-    with suppress(Error):
-        entries = [Entry._parse(item, b"") for item in (await lease._send(request)).json()["items"]]
-        if any(entry.lease and entry.key == _key(name, entry.lease) for entry in entries):
-            log.warning("an etcd client also leads an election named %r; pass etcd=True to wait for it", name)

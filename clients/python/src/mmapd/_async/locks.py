@@ -25,7 +25,7 @@ from .._process import mutex
 from .._protocol import Request, escape, named
 from .._txn import Op, Transaction
 from .._values import Entry, Key, Value, duration, key_text, to_json
-from .etcd_queue import campaign, warn_about_etcd
+from .etcd_queue import campaign
 from .keys import Keys
 from .leases import Lease
 from .runtime import sleep
@@ -147,11 +147,9 @@ async def acquire(
                     await lease.close()
                     lease = await Lease(scope, ttl, transport.timeout)._open()
                 wait = max(min(end - now(), transport.timeout), 0)
-                lock = Lock(scope, name, await _poll(lease, scope.full(name), owner, wait), lease, strict)
+                lock = Lock(scope, name, await _poll(lease, scope.full(name), owner, wait, etcd), lease, strict)
                 if etcd:
                     await lock._exclude_etcd(proclaim[0] if proclaim else owner, end)
-                elif proclaim:
-                    await warn_about_etcd(lease, scope.full(name))
                 if proclaim:
                     await lock._proclaim(proclaim[0])
                 with mutex():
@@ -178,12 +176,14 @@ async def acquire(
         raise
 
 
-async def _poll(lease: Lease, name: bytes, owner: str, wait: float) -> int:
+async def _poll(lease: Lease, name: bytes, owner: str, wait: float, etcd: bool) -> int:
     """Requests with the same lease share one place in the queue, so they need no idempotency key."""
     body: _schema.LockRequest = {"lease": lease.id, "owner": owner}
     if wait:
         body.update({"wait": duration(wait), "stay_queued": True})
     request = named("POST", "locks", name)
+    if etcd:
+        request.headers["mmapd-etcd-queue"] = "true"
     request.body = to_json(body)
     request.wait = wait
     request.deadline = lease._transport.timeout

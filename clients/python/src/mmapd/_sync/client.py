@@ -158,7 +158,7 @@ class Client(Keys):
         If the lock is lost, `on_lost` runs in the background. Without `on_lost`, the `with` block raises LockLost at
         its end, unless the program has seen the loss through `lost`, `wait_lost` or a fenced write.
         With `strict=True` the block raises after every loss, and with `strict=False` after none.
-        `etcd` also excludes etcd clients that use this name for a lock or an election.
+        `etcd` queues together with etcd clients of this name, so that they wait instead of failing.
         """
         return acquire(self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, etcd=etcd, owner=owner)
 

@@ -327,6 +327,7 @@ const COMPACT_BEFORE: u8 = 17;
 const CATALOG: u8 = 18;
 const QUOTA: u8 = 20;
 const SWEEP_WITH_MIN: u8 = 21;
+const LOCK_WITH_ETCD: u8 = 22;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -372,8 +373,8 @@ impl Code for Command {
                 out.push(REVOKE);
                 id.put(out);
             }
-            Self::Lock { name, lease, ttl_ms, owner, queue } => {
-                out.push(LOCK);
+            Self::Lock { name, lease, ttl_ms, owner, queue, etcd } => {
+                out.push(if *etcd { LOCK_WITH_ETCD } else { LOCK });
                 name.put(out);
                 lease.put(out);
                 ttl_ms.put(out);
@@ -456,12 +457,13 @@ impl Code for Command {
             GRANT => Self::Grant { id: u64::parse(input)?, ttl_ms: u64::parse(input)? },
             KEEP_ALIVE => Self::KeepAlive { ids: Vec::parse(input)? },
             REVOKE => Self::Revoke { id: u64::parse(input)? },
-            LOCK => Self::Lock {
+            tag @ (LOCK | LOCK_WITH_ETCD) => Self::Lock {
                 name: input.bytes_of(1..=LOCK_NAME_MAX)?,
                 lease: u64::parse(input)?,
                 ttl_ms: u64::parse(input)?,
                 owner: input.text(OWNER_MAX)?,
                 queue: bool::parse(input)?,
+                etcd: tag == LOCK_WITH_ETCD,
             },
             UNLOCK => Self::Unlock {
                 name: input.bytes_of(1..=LOCK_NAME_MAX)?,
@@ -714,6 +716,7 @@ mod tests {
                 ttl_ms: 4,
                 owner: "me".into(),
                 queue: true,
+                etcd: false,
             },
             Command::Unlock { name: key.clone(), ticket: 3 },
             Command::Txn(Txn {

@@ -225,6 +225,11 @@ impl Applied {
                 key.put(out);
                 fault.put(out);
             }
+            Self::HeldByEtcd => out.push(34),
+            Self::Excluded { name } => {
+                out.push(35);
+                name.put(out);
+            }
             Self::Cataloged { version } => {
                 out.push(27);
                 version.put(out);
@@ -297,6 +302,8 @@ impl Applied {
             })),
             32 => Self::OverAllowance { limit: u64::parse(input)?, actual: u64::parse(input)? },
             33 => Self::NotIncremented { key: input.key()?, fault: CounterFault::parse(input)? },
+            34 => Self::HeldByEtcd,
+            35 => Self::Excluded { name: input.key()? },
             27 => Self::Cataloged { version: u64::parse(input)? },
             25 => Self::Alarmed { changed: bool::parse(input)? },
             _ => return None,
