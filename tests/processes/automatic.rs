@@ -183,6 +183,16 @@ fn an_empty_node_replaces_its_member_and_the_old_volume_goes_to_quarantine() {
     assert!(pods.has_quarantined(3));
     pods.node(1).kill();
     assert_eq!(pods.get(3), "second");
+
+    // Only the data in quarantine is left.
+    pods.wipe(&[1, 2]);
+    let quarantine = pods.unmount(3).join("quarantine");
+    fs::create_dir(pods.volume(3)).expect("a volume");
+    fs::rename(quarantine, pods.volume(3).join("quarantine")).expect("a directory");
+    pods.spawn(&[1, 2, 3]);
+    pods.waits(3, "may have the last copy");
+    fs::remove_dir_all(pods.volume(3).join("quarantine")).expect("a directory");
+    pods.has_voters(&[1, 2, 3]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use replica::node::DataDir;
 use replica::node::offline::Survey;
 use replica::node::offline::restore::{DEFAULT_BUMP, Draft, draft_recovery, restore};
 use settings::{Config, Recover, RecoverPoint};
+use state::RULES;
 use state::backup::Ancestor;
 
 /// Gives an empty node the data that the cluster begins with: the latest point at `backup.url` or
@@ -92,8 +93,8 @@ fn fill_successor(plan: &Plan<'_>, draft: &mut Draft) -> Result<Point, Error> {
             remedy: Some(Remedy::StopWaiting(filled.point.index)),
         });
     }
-    for change in draft.details.access.lines() {
-        telemetry::log!(WARN, change, "the recovery restores earlier accounts");
+    for change in draft.access_lines() {
+        telemetry::log!(WARN, change, "the recovery affects an account");
     }
     Ok(filled.point)
 }
@@ -144,12 +145,20 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     let backup = &config.backup;
     let report = |progress| report(progress, say);
     let Some(Origin { mut archive, recover, is_rehearsal }) = find(config, &report)? else {
+        if let Some(directory) = dir.quarantined_data()? {
+            return Err(Error::config(format!(
+                "{0} may have the last copy of the cluster's data; save its keys with `mmapd export \
+                 --dir {0}`, then move it away to start empty",
+                files::shell_word(&directory)
+            )));
+        }
         return Ok(dir.delete_restored()?);
     };
     let url = archive.url().to_owned();
     let last_entry = archive.last_entry();
     let point = match recover {
-        Some(_) => format!("{url}@{last_entry} for {}", config.cluster.recover),
+        // Another release may recover other accounts, so an upgraded node restores again.
+        Some(_) => format!("{url}@{last_entry} for {} under {RULES}", config.cluster.recover),
         None => format!("{url}@{last_entry}"),
     };
     if dir.inspect()?.restored_archive() == Some(&point) {

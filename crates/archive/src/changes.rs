@@ -59,32 +59,44 @@ impl Archive<'_> {
         Ok(Replayed { cluster: draft.source, from, to })
     }
 
-    /// Like [`Self::changes`], from the oldest full backup of the oldest predecessor on. After a gap it
-    /// reports a warning, and continues with the next full backup. Returns the last part without a gap.
+    /// Like [`Self::changes`], from the oldest full backup of the oldest predecessor on, and without the
+    /// changes that recoveries have discarded. After a gap it reports a warning, and continues with the
+    /// next full backup. Returns the parts without a gap, oldest first. There is at least one.
     pub fn all_changes(
         &self,
         file: &Path,
         range: &KeyRange,
         to: Option<u64>,
         visit: Visitor<'_>,
-    ) -> Result<Replayed, Error> {
-        if let Some((predecessor, last)) = self.predecessor()? {
+    ) -> Result<Vec<Replayed>, Error> {
+        let mut parts = Vec::new();
+        if let Some((predecessor, known)) = self.predecessor(|it| it.kept != Some(0))? {
+            let url = predecessor.url();
+            if known.kept.is_none() && known.replaced_ms.is_some() {
+                self.warn(format!(
+                    "an older release did not record the recovered point, so the changes of the \
+                     predecessor {url} include any that the recovery has discarded"
+                ));
+            }
+            let last = known.kept.unwrap_or(known.index);
             let end = to.unwrap_or(last).min(last);
             let replayed = predecessor.all_changes(file, range, Some(end), visit);
             if to.is_some_and(|to| to < self.first_entry()) {
                 return replayed;
             }
-            let url = predecessor.url();
-            self.warn(match replayed {
-                Ok(Replayed { to, .. }) => format!(
-                    "the changes up to {to} are those of the predecessor {url}, \
-                     including any that a recovery has discarded; those before its successor's \
-                     first full backup are missing"
-                ),
-                Err(error) => format!("cannot read the predecessor {url}: {error}"),
-            });
+            match replayed {
+                Ok(earlier) => {
+                    parts = earlier;
+                    self.warn(format!(
+                        "any changes between the predecessor {url} and its successor's oldest full \
+                         backup are missing"
+                    ));
+                }
+                Err(error) => self.warn(format!("cannot read the predecessor {url}: {error}")),
+            }
         }
-        self.own_changes(file, range, to, visit)
+        parts.extend(self.own_changes(file, range, to, visit)?);
+        Ok(parts)
     }
 
     fn own_changes(
@@ -93,13 +105,13 @@ impl Archive<'_> {
         range: &KeyRange,
         to: Option<u64>,
         visit: Visitor<'_>,
-    ) -> Result<Replayed, Error> {
+    ) -> Result<Vec<Replayed>, Error> {
         let to = to.filter(|to| *to < self.last_entry());
         let fulls: BTreeSet<_> = self.listing.manifests().iter().map(|(index, _)| *index).collect();
-        let mut replayed: Option<Replayed> = None;
+        let mut parts: Vec<Replayed> = Vec::new();
         let mut failure = None;
         for &full in fulls.range(..=to.unwrap_or(u64::MAX)) {
-            if replayed.is_some_and(|it| full <= it.to.index) {
+            if parts.last().is_some_and(|it| full <= it.to.index) {
                 continue;
             }
             let mut draft = self.scratch(file);
@@ -120,12 +132,18 @@ impl Archive<'_> {
                     self.warn(format!(
                         "{fault}, so the changes from {reached} to the next full backup are missing"
                     ));
-                    replayed = Some(Replayed { cluster, from, to: reached });
+                    parts.push(Replayed { cluster, from, to: reached });
                 }
-                end => return Ok(Replayed { cluster, from, to: end? }),
+                end => {
+                    parts.push(Replayed { cluster, from, to: end? });
+                    break;
+                }
             }
         }
-        replayed.ok_or_else(|| failure.unwrap_or_else(|| self.not_covered()))
+        if parts.is_empty() {
+            return Err(failure.unwrap_or_else(|| self.not_covered()));
+        }
+        Ok(parts)
     }
 
     /// Continues the restore that ended at `base`. Returns the last replayed entry.

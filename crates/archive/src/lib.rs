@@ -9,7 +9,7 @@
 //! | `changes`, `change_reader` | list the changes of a key range during a replay |
 //! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
 //! | `recovery` | combines a survivor and the archive after a lost majority |
-//! | `predecessors`, `safeguards` | find a point from before a recovery; name what an earlier point undoes |
+//! | `predecessors`, `safeguards` | find a point from before a recovery; keep revoked access from returning |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
 //! | `clocks`, `forks` | notice wrong clocks and a second history during a restore |
 //!

@@ -8,7 +8,7 @@ use crate::listing::Listing;
 use crate::replay::Target;
 use crate::restore::Archive;
 use archiver::Fault;
-use archiver::layout::Manifest;
+use archiver::layout::{Manifest, Predecessor};
 
 impl Archive<'_> {
     /// The archive that has `target`: this one, or a predecessor's.
@@ -34,16 +34,20 @@ impl Archive<'_> {
                 at <= first / 1000 && self.oldest_manifest()?.is_some_and(|it| at < it.time_ms)
             }
         };
-        match (is_earlier.then(|| self.predecessor()).transpose()?.flatten(), target) {
-            (Some((_, last)), Target::Revision(index)) if index > last => Ok(None),
+        match (is_earlier.then(|| self.predecessor(|_| true)).transpose()?.flatten(), target) {
+            (Some((_, known)), Target::Revision(index)) if index > known.index => Ok(None),
             (found, _) => Ok(found.map(|(archive, _)| archive)),
         }
     }
 
-    /// The nearest predecessor that has an archive here, and its last entry before the succession.
-    pub(crate) fn predecessor(&self) -> Result<Option<(Self, u64)>, Fault> {
-        let all = self.oldest_manifest()?.unwrap_or_default().predecessors;
-        for known in all.iter().filter(|it| it.cluster.bytes().all(|it| it.is_ascii_hexdigit())) {
+    /// The nearest predecessor that is wanted and has an archive here.
+    pub(crate) fn predecessor(
+        &self,
+        is_wanted: impl Fn(&Predecessor) -> bool,
+    ) -> Result<Option<(Self, Predecessor)>, Fault> {
+        let mut all = self.oldest_manifest()?.unwrap_or_default().predecessors;
+        all.retain(|it| is_wanted(it) && it.cluster.bytes().all(|it| it.is_ascii_hexdigit()));
+        for known in all {
             let mut source = self.source.clone();
             source.bucket = source.bucket.parent().below(&known.cluster);
             let listing = match source.list() {
@@ -53,7 +57,7 @@ impl Archive<'_> {
             };
             let archive = Self { source, listing, identities: self.identities.clone() };
             if archive.first_entry() < self.first_entry() {
-                return Ok(Some((archive, known.index)));
+                return Ok(Some((archive, known)));
             }
         }
         Ok(None)

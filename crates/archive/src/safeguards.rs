@@ -5,59 +5,24 @@ use crate::error::Error;
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use archiver::{Fault, Record};
-use credentials::auth::{Accounts, RestoredAccess};
+use credentials::auth::RestoredAccess;
+use engine::LaterAccounts;
 use replica::node::offline::restore::Draft;
 use replica::node::wall_ms;
-use state::{Table, View};
+use state::View;
 use store::StoreError;
 
-/// The newest readable accounts of each cluster since a point. The last cluster alone is not enough,
-/// because its own recovery may have undone a revocation.
-#[derive(Default)]
-pub(crate) struct LaterAccounts {
-    accounts: Vec<Accounts>,
-    is_incomplete: bool,
-}
-
-impl LaterAccounts {
-    /// `newest` is what can be read of a cluster whose log ends at `last_entry`.
-    pub(crate) fn add(&mut self, newest: Option<&View>, last_entry: u64) -> Result<(), StoreError> {
-        let found = newest.map(accounts).transpose()?.flatten();
-        self.is_incomplete |=
-            found.is_none() || newest.is_some_and(|it| it.applied().0 < last_entry);
-        self.accounts.extend(found);
-        Ok(())
-    }
-
-    fn add_archive(&mut self, archive: &Archive<'_>, draft: &mut Draft) -> Result<(), Error> {
-        let newest = archive
-            .restore_newest(draft, |draft, target| Ok(archive.restore(draft, target)?.point))?;
-        Ok(self.add(newest.as_ref(), archive.last_entry())?)
-    }
-
-    /// Adds the predecessors of `archive`, back to the one that has `target`. It overwrites `draft`.
-    pub(crate) fn add_predecessors(
-        &mut self,
-        archive: &Archive<'_>,
-        target: Target,
-        draft: &mut Draft,
-    ) -> Result<(), Error> {
-        let Some(predecessor) = archive.step_towards(target)? else { return Ok(()) };
-        self.add_archive(&predecessor, draft)?;
-        self.add_predecessors(&predecessor, target, draft)
-    }
-
-    pub(crate) fn undone_by(&self, restored: &View) -> Result<RestoredAccess, StoreError> {
-        let restored = accounts(restored)?;
-        let is_incomplete = self.is_incomplete || restored.is_none();
-        let found =
-            RestoredAccess::between(&restored.unwrap_or_default(), &self.accounts, wall_ms());
-        Ok(RestoredAccess { is_incomplete, ..found })
-    }
-}
-
-fn accounts(view: &View) -> Result<Option<Accounts>, StoreError> {
-    Ok(Accounts::decode(&view.catalog(Table::Accounts)?.rows))
+/// Makes the new cluster begin without the access of `restored` that was revoked later.
+pub(crate) fn withdraw_access(
+    draft: &mut Draft,
+    restored: &View,
+    later: &LaterAccounts,
+) -> Result<(), StoreError> {
+    draft.withdrawal = later.withdraw_from(restored, wall_ms())?;
+    draft.details.has_earlier_accounts = true;
+    draft.details.access =
+        RestoredAccess { changes: Vec::new(), is_incomplete: draft.withdrawal.is_incomplete };
+    Ok(())
 }
 
 /// The record that keeps a new cluster's backups encrypted, wherever they go.
@@ -78,16 +43,36 @@ impl Archive<'_> {
         };
         let mut later = LaterAccounts::default();
         if is_earlier {
-            later.add_archive(self, draft)?;
-            later.add_predecessors(self, target, draft)?;
+            self.add_predecessors_accounts(&mut later, target, draft)?;
+            self.add_accounts(&mut later, draft)?;
         }
         let point = source.restore(draft, target)?.point;
         let view = draft.view()?;
         draft.backups.record = inherited_recipients(&view)?;
         draft.details.archived = Some(source.last_entry());
         draft.details.archive_url = Some(absolute_url(source.url()));
-        draft.details.access = later.undone_by(&view)?;
+        if is_earlier {
+            withdraw_access(draft, &view, &later)?;
+        }
         Ok(point)
+    }
+
+    fn add_accounts(&self, later: &mut LaterAccounts, draft: &mut Draft) -> Result<(), Error> {
+        let newest =
+            self.restore_newest(draft, |draft, target| Ok(self.restore(draft, target)?.point))?;
+        Ok(later.add(newest.as_ref(), self.last_entry())?)
+    }
+
+    /// Adds each predecessor's newest accounts, from the one that has `target` on. It overwrites `draft`.
+    pub(crate) fn add_predecessors_accounts(
+        &self,
+        later: &mut LaterAccounts,
+        target: Target,
+        draft: &mut Draft,
+    ) -> Result<(), Error> {
+        let Some(predecessor) = self.step_towards(target)? else { return Ok(()) };
+        predecessor.add_predecessors_accounts(later, target, draft)?;
+        predecessor.add_accounts(later, draft)
     }
 
     /// Restores as much as can be read. Only an outage is an error, because an earlier point may be

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::fault::Fault;
-use state::backup::Ancestor;
+use state::backup::{Ancestor, Origin};
 use store::Entry;
 use store::log::frame::Frames;
 
@@ -83,8 +83,12 @@ pub struct Manifest {
 pub struct Predecessor {
     /// Its ID in hexadecimal.
     pub cluster: String,
-    /// Its last entry that was restored.
+    /// Its last entry that was restored, or that a recovery deliberately gave up.
     pub index: u64,
+    /// Its last entry that was not given up; 0 if a recovery went back to before it began. Releases up to
+    /// 0.8.0 do not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<u64>,
     /// See [`Ancestor::replaced_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_ms: Option<u64>,
@@ -92,11 +96,23 @@ pub struct Predecessor {
 
 impl From<Ancestor> for Predecessor {
     fn from(Ancestor { cluster, index, replaced_ms }: Ancestor) -> Self {
-        Self { cluster: cluster.to_string(), index, replaced_ms }
+        Self { cluster: cluster.to_string(), index, kept: None, replaced_ms }
     }
 }
 
 impl Predecessor {
+    /// The predecessors of a cluster with these ancestors and origins, which are newest first.
+    #[must_use]
+    pub fn all(ancestors: &[Ancestor], origins: &[Origin]) -> Vec<Self> {
+        let origin = |ancestor: &Ancestor| origins.iter().find(|it| it.cluster == ancestor.cluster);
+        let known = ancestors.iter().rposition(|it| origin(it).is_some()).map_or(0, |at| at + 1);
+        let predecessor = |(at, ancestor): (usize, &Ancestor)| Self {
+            kept: (at < known).then(|| origin(ancestor).map_or(0, |it| it.index)),
+            ..Self::from(*ancestor)
+        };
+        ancestors.iter().enumerate().map(predecessor).collect()
+    }
+
     /// Whether the restore included all of this archive. A cluster that kept running after a test
     /// restore has later entries, and so has no successor.
     #[must_use]

@@ -115,8 +115,12 @@ mod tests {
 
     /// An archive that ends at entry 10. `from` has its predecessors and their restored entries.
     fn archive(cluster: &str, name: Option<&str>, from: &[(&str, u64)]) -> Summary {
-        let predecessor =
-            |it: &(&str, u64)| Predecessor { cluster: it.0.into(), index: it.1, replaced_ms: None };
+        let predecessor = |it: &(&str, u64)| Predecessor {
+            cluster: it.0.into(),
+            index: it.1,
+            kept: None,
+            replaced_ms: None,
+        };
         Summary {
             cluster: cluster.into(),
             name: name.map(str::to_owned),

@@ -158,6 +158,7 @@ mod tests {
         let predecessor = |letter: char| Predecessor {
             cluster: letter.to_ascii_lowercase().into(),
             index: 10,
+            kept: None,
             replaced_ms: letter.is_uppercase().then_some(100),
         };
         let predecessors = line.chars().skip(1).map(predecessor).collect();

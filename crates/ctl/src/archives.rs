@@ -152,10 +152,22 @@ pub struct ArchivedPeriod {
     pub to: u64,
     /// The time of `to` in Unix milliseconds.
     pub to_ms: u64,
+    /// The periods that were visited before a gap or a recovery, oldest first.
+    pub earlier: Vec<Self>,
+}
+
+impl ArchivedPeriod {
+    /// The revision before the first visited change.
+    pub(super) fn oldest_revision(&self) -> u64 {
+        self.earlier.first().unwrap_or(self).from
+    }
 }
 
 impl fmt::Display for ArchivedPeriod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for period in &self.earlier {
+            write!(f, "{period}, and ")?;
+        }
         let [from_time, to_time] = [self.from_ms, self.to_ms].map(moment::local);
         write!(f, "from revision {} ({from_time}) to revision {} ({to_time})", self.from, self.to)
     }

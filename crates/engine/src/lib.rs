@@ -15,6 +15,7 @@ pub mod bootstrap;
 mod core;
 pub mod data_dir;
 mod forwarding;
+mod later_accounts;
 mod membership;
 mod messages;
 mod open;
@@ -37,6 +38,7 @@ pub use api::findings::Alarm;
 pub use archive_log::ArchiveLog;
 pub use backlog::Backlog;
 pub use forwarding::{decode_reply, encode_reply};
+pub use later_accounts::{LaterAccounts, Withdrawal};
 pub use membership::{MemberChange, MembershipError, TransferError, count_voters};
 pub use messages::{
     APPLY_LAG_MAX, Actions, Answer, Arrived, Channel, Event, Garbage, Measured, Now, Outgoing,

@@ -34,7 +34,7 @@ pub(crate) async fn record_restore(context: RequestContext) {
 
     let access = &details.access;
     if details.is_recovery && !access.is_empty() {
-        let detail = format!("revocations and rotations that were undone: {}", count(access));
+        let detail = summary(access);
         record_once(&context, ACCESS_RECORDED, event(EventKind::AccessRestored, detail), |rows| {
             let mut open = RestoredAccess::decode(rows.get(RESTORED_ACCESS).map(|row| &row[..]));
             open.merge(access);
@@ -46,12 +46,12 @@ pub(crate) async fn record_restore(context: RequestContext) {
 }
 
 /// What callers without `operate` learn.
-pub(crate) fn count(access: &RestoredAccess) -> String {
-    let known = access.changes.len();
-    if access.is_incomplete {
-        format!("{known} known; {}", RestoredAccess::INCOMPLETE)
-    } else {
-        known.to_string()
+pub(crate) fn summary(access: &RestoredAccess) -> String {
+    let known = format!("revocations and rotations that were undone: {}", access.changes.len());
+    match (access.changes.is_empty(), access.is_incomplete) {
+        (true, true) => RestoredAccess::INCOMPLETE.into(),
+        (false, true) => format!("{known}; {}", RestoredAccess::INCOMPLETE),
+        (_, false) => known,
     }
 }
 

@@ -12,6 +12,8 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::digest::digest;
 use super::rules;
 use super::state::State;
@@ -40,6 +42,8 @@ pub const PREDECESSOR_URLS: &[u8] = b"predecessor-urls";
 const ANCESTORS: &[u8] = b"ancestors";
 /// The row with their [`Ancestor::replaced_ms`], for the first ones that have it.
 const REPLACED: &[u8] = b"replaced";
+/// The row with [`View::origins`].
+const ORIGINS: &[u8] = b"origins";
 const ANCESTORS_MAX: usize = 64;
 
 /// A cluster from which this one was restored, directly or through others.
@@ -61,6 +65,28 @@ impl Ancestor {
         let inherit = |it: Self| Self { replaced_ms: self.replaced_ms.and(it.replaced_ms), ..it };
         std::iter::once(self).chain(older.into_iter().map(inherit)).collect()
     }
+}
+
+/// An ancestor whose state a cluster continues. An ancestor that a recovery went back beyond is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    pub cluster: ClusterId,
+    /// Its last entry in that state. [`Ancestor::index`] also includes the discarded ones.
+    pub index: u64,
+}
+
+fn encode_entries(entries: impl Iterator<Item = (ClusterId, u64)>) -> Vec<u8> {
+    let encode = |(cluster, index): (ClusterId, u64)| {
+        [&cluster.0.to_le_bytes()[..], &index.to_le_bytes()].concat()
+    };
+    entries.take(ANCESTORS_MAX).flat_map(encode).collect()
+}
+
+fn decode_entries(row: Option<&[u8]>) -> impl Iterator<Item = (ClusterId, u64)> {
+    row.unwrap_or_default().chunks(24).filter_map(|bytes| {
+        let (cluster, index) = bytes.split_first_chunk()?;
+        Some((ClusterId(u128::from_le_bytes(*cluster)), u64::from_le_bytes(*index.first_chunk()?)))
+    })
 }
 
 /// What a new cluster knows about its backups from the start.
@@ -153,6 +179,23 @@ pub fn restart_archive(db: &mut Db, inherited: &InheritedBackups) -> Result<(), 
     txn.commit().map(drop)
 }
 
+/// Stores or removes rows of a table. Without changes, the table keeps its version.
+pub fn change_rows(
+    db: &mut Db,
+    table: Table,
+    changes: &[(Bytes, Option<Bytes>)],
+) -> Result<(), StoreError> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let version = View::new(db.published().snapshot()).catalog_version(table)?;
+    let index = db.state().applied.index.0;
+    let mut txn = db.begin();
+    let mut state = State::without_request(&mut txn, index, &Limits::PRODUCTION)?;
+    state.change_catalog(table, version, changes)?;
+    txn.commit().map(drop)
+}
+
 /// Removes one row of a table. Returns whether it existed.
 pub fn drop_row(db: &mut Db, table: Table, name: &str) -> Result<bool, StoreError> {
     let revision = db.state().revision;
@@ -167,9 +210,7 @@ pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), Store
     if db.state().rules < rules::ARCHIVE_RECORD {
         return Ok(());
     }
-    let encode =
-        |it: &Ancestor| [&it.cluster.0.to_le_bytes()[..], &it.index.to_le_bytes()].concat();
-    let row: Vec<u8> = ancestors.iter().take(ANCESTORS_MAX).flat_map(encode).collect();
+    let row = encode_entries(ancestors.iter().map(|it| (it.cluster, it.index)));
     let revision = db.state().revision;
     let mut txn = db.begin();
     let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
@@ -182,21 +223,32 @@ pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), Store
     txn.commit().map(drop)
 }
 
+/// Stores [`View::origins`]. Call it after [`drop_archive`] or [`restart_archive`].
+pub fn record_origins(db: &mut Db, origins: &[Origin]) -> Result<(), StoreError> {
+    if db.state().rules < rules::ARCHIVE_RECORD {
+        return Ok(());
+    }
+    let row = encode_entries(origins.iter().map(|it| (it.cluster, it.index)));
+    let revision = db.state().revision;
+    let mut txn = db.begin();
+    let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
+    state.add_row(Table::Archive, ORIGINS, &row)?;
+    txn.commit().map(drop)
+}
+
 impl View {
+    /// Newest first. The list ends at a restore that did not record its origin, as before 0.9.0.
+    pub fn origins(&self) -> Result<Vec<Origin>, StoreError> {
+        let entries = decode_entries(self.catalog_row(Table::Archive, ORIGINS)?);
+        Ok(entries.map(|(cluster, index)| Origin { cluster, index }).collect())
+    }
+
     /// The clusters from which this one was restored, newest first.
     pub fn ancestors(&self) -> Result<Vec<Ancestor>, StoreError> {
         let replaced = self.catalog_row(Table::Archive, REPLACED)?.unwrap_or_default();
         let mut replaced = replaced.as_chunks().0.iter().copied().map(u64::from_le_bytes);
-        let decode = |bytes: &[u8]| {
-            let (cluster, index) = bytes.split_first_chunk()?;
-            let index = u64::from_le_bytes(*index.first_chunk()?);
-            Some(Ancestor {
-                cluster: ClusterId(u128::from_le_bytes(*cluster)),
-                index,
-                replaced_ms: replaced.next(),
-            })
-        };
-        let row = self.catalog_row(Table::Archive, ANCESTORS)?.unwrap_or_default();
-        Ok(row.chunks(24).filter_map(decode).collect())
+        let entries = decode_entries(self.catalog_row(Table::Archive, ANCESTORS)?);
+        let ancestor = |(cluster, index)| Ancestor { cluster, index, replaced_ms: replaced.next() };
+        Ok(entries.map(ancestor).collect())
     }
 }

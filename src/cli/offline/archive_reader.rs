@@ -177,7 +177,7 @@ async fn read_changes(
         match target {
             Target::Latest => archive.all_changes(file, &range, to, &mut send),
             from @ (Target::Revision(_) | Target::Time(_)) => {
-                archive.changes(file, &range, from, to, &mut send)
+                archive.changes(file, &range, from, to, &mut send).map(|only| vec![only])
             }
         }
     });
@@ -192,13 +192,20 @@ async fn read_changes(
         }
         Ok(())
     };
-    let ((Replayed { cluster, from, to }, _), ()) = tokio::try_join!(replay, receive)?;
+    let ((parts, _), ()) = tokio::try_join!(replay, receive)?;
+    let mut earlier = parts.into_iter().map(period).collect::<Result<Vec<_>, _>>()?;
+    let last = earlier.pop().expect("a replay has at least one part");
+    Ok(ArchivedPeriod { earlier, ..last })
+}
+
+fn period(Replayed { cluster, from, to }: Replayed) -> Result<ArchivedPeriod, Failure> {
     Ok(ArchivedPeriod {
         cluster: cluster.to_string().parse()?,
         from: from.index,
         from_ms: from.time_ms,
         to: to.index,
         to_ms: to.time_ms,
+        earlier: Vec::new(),
     })
 }
 

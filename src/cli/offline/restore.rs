@@ -132,14 +132,17 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
         done.revision,
         done.was
     );
-    let warning = "warning: users, tokens and permissions stored in the cluster are restored too; \
-                   repeat any later revocations";
+    // Only for an earlier point does the archive show what was revoked later.
+    let warning = args.revision.or(args.at).is_none().then_some(
+        "warning: users, tokens and permissions stored in the cluster are restored too; repeat any \
+         later revocations",
+    );
     let dropped = done.dropped_backup_url.then_some(
         "the stored backup.url and its bucket settings were removed, so that this cluster does not write \
          to the original's archive; to resume continuous backups, run `mmapctl backups enable URL`, \
          which keeps any stored backup.encrypt_to",
     );
-    for line in hint.as_deref().into_iter().chain(dropped).chain([warning]) {
+    for line in hint.as_deref().into_iter().chain(dropped).chain(warning) {
         let _ = writeln!(io::stderr(), "mmapd: {line}");
     }
     print_warnings(done.access_warning.map(String::from).as_slice());
@@ -218,14 +221,14 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     let archive = Archive::open(destination, args.identity.as_deref(), target, &report)?
         .with_memory(crate::server::memory::offline_limit(config));
     let fill = |draft: &mut Draft| {
-        archive.restore_copy(draft, target).map(|point| (point, draft.details.access.clone()))
+        archive
+            .restore_copy(draft, target)
+            .map(|point| (point, Vec::from_iter(draft.access_lines())))
     };
     let outcome = restore_node(&lock(config)?, config, args.bump, fill);
     progress.finish_and_clear();
     let (done, (point, access)) = outcome?;
-    print_warnings(
-        &access.lines().map(|line| format!("restored access: {line}")).collect::<Vec<_>>(),
-    );
+    print_warnings(&access);
     let others = format!("to restore the same point again, add --revision {}", point.index);
     Ok((done, format!("reached {point}; {others}")))
 }

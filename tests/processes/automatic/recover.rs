@@ -130,12 +130,24 @@ fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
     pods.has_voters(&ALL);
 
     pods.archived(pods.put(1, "second"));
+    let body = r#"{"name": "leaked", "roles": ["root"]}"#;
+    let created = pods.ask_as(TOKEN, 1, "POST", "/v1/auth/tokens", body);
+    let created = created.expect("a response").json();
+    let leaked = created["token"].as_str().expect("a token");
     let better = pods.put(1, "better");
+    let revoked = pods.ask_as(TOKEN, 1, "DELETE", "/v1/auth/tokens/leaked", "");
+    assert!(revoked.expect("a response").status < 300);
     pods.archived(pods.put(1, "another mistake"));
     let value = format!("{}@{better}", pods.current_id());
     pods.wipe(&ALL);
     pods.restart_with(&value, &ALL);
-    assert_eq!(pods.get(2), "better");
+    // Each node has restored the archive by itself.
+    for id in ALL {
+        assert_eq!(pods.get(id), "better");
+        let read =
+            || pods.ask_as(leaked, id, "GET", "/v1/keys/k", "").filter(|it| it.status != 503);
+        assert_eq!(wait("a decision", read).status, 401);
+    }
 
     pods.archived(pods.put(1, "latest"));
     pods.wipe(&ALL);

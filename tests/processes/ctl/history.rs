@@ -186,7 +186,7 @@ fn an_archive_keeps_changes_that_the_history_drops_at_once_and_reports_its_gaps(
     assert_eq!(values(), "deleted kept 5 4 3 2 1");
     let (_, said) = run(&ctl, &format!("history k {from}"));
     has(&said, "are missing");
-    let (_, period) = said.rsplit_once("archive from revision ").unwrap();
+    let (_, period) = said.rsplit_once(", and from revision ").unwrap();
     let begins = period.split(' ').next().unwrap().parse().unwrap();
     assert!((lost..=full).contains(&begins) && period.contains(" to revision "), "{said}");
     let (code, why) = ctl.fails(&["diff", &format!("--revision={}", puts[0]), &from]);

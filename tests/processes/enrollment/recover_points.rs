@@ -18,10 +18,10 @@ use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
 use crate::support::process::wait;
 
 #[test]
-fn an_earlier_point_names_the_returning_access_with_commands_that_revoke_it() {
+fn an_earlier_point_revives_no_access() {
     let mut site = Site::new().bootstrap(1, "");
     enable_backups(&site, "");
-    site.ok("mmapctl role set shop --prefix order; mmapctl role set monitor --verbs observe");
+    site.ok("mmapctl role set shop --prefix order; mmapctl role set kept --prefix order");
     let create = |name: &str, role: &str| {
         format!(
             "mmapctl --token {}",
@@ -31,40 +31,59 @@ fn an_earlier_point_names_the_returning_access_with_commands_that_revoke_it() {
     let revoked =
         [("'old intern'", "root"), ("rotated", "root"), ("demoted", "root"), ("app", "shop")];
     let revoked = revoked.map(|(name, role)| create(name, role));
-    let monitor = create("monitor", "monitor");
+    let kept = create("kept", "kept");
+    site.ok("for name in gone changed; do echo first-password | mmapctl user add $name --role root; done");
     let good = archive(&site, "good");
     site.ok("mmapctl token revoke 'old intern'; mmapctl token rotate rotated --overlap 0");
     site.ok("mmapctl token update demoted --revoke root; mmapctl role revoke shop --verbs write --prefix order");
+    site.ok("mmapctl user del gone; echo second-password | mmapctl user passwd changed");
     site.ok(&format!(
         "mmapctl ca rotate; mmapctl backups enable $PWD/archive --encrypt-to {PUBLIC_KEY}"
     ));
     archive(&site, "mistake");
     kill_all(&mut site);
 
-    let names = ["old intern", "rotated", "demoted", "allows write on the prefix"];
+    let names = ["old intern", "rotated", "demoted", "shop", "gone", "changed"];
     site.ok(&format!("umask 077; echo {PRIVATE_KEY} >age.key"));
     let restore = format!("mmapd restore --from archive --revision {good}");
-    assert_has(&site.ok(&format!("{restore} --dir blind 2>&1")), &["the list is incomplete"]);
+    assert_has(&site.ok(&format!("{restore} --dir blind 2>&1")), &["accounts are unknown"]);
     assert_has(&site.ok(&format!("{restore} --dir copy --identity age.key 2>&1")), &names);
-    assert_has(&site.ok("mmapd recover --dir copy --advertise $M1"), &names);
     assert_has(&site.ok(&format!("mmapd recover --dir 0/data --revision {good}")), &names);
 
     site.start(0, &format!("recover --majority-is-lost --revision {good}"));
     assert_eq!(site.ok("mmapctl get order"), "good");
-    let summary = finding(&site, &monitor, "access-restored");
-    assert_eq!(summary.severity, Severity::Failure);
-    assert_has(&summary.observed, &["undone: 4."]);
-    assert!(!site.ok(&format!("{monitor} events; {monitor} health || true")).contains("intern"));
     let can_write =
         || revoked.each_ref().map(|ctl| site.run(&format!("{ctl} put order x")).is_ok());
-    assert_eq!(can_write(), [true; 4]);
-    for found in findings(&site, "mmapctl", "access-restored") {
-        site.ok(&found.command.expect("a command"));
-    }
     assert_eq!(can_write(), [false; 4]);
+    assert_eq!(site.ok(&format!("{} get order", revoked[3])), "good");
+    site.ok(&format!("{kept} put order x"));
+    for user in ["gone", "changed"] {
+        assert!(site.run(&format!("mmapctl --user {user}:first-password get order")).is_err());
+    }
+    finding(&site, "mmapctl", "restored");
     assert_eq!(findings(&site, "mmapctl", "access-restored"), []);
+    site.ok("mmapctl token extend 'old intern'");
+    assert_eq!(can_write(), [true, false, false, false]);
     archive(&site, "encrypted");
     site.fails("mmapctl backups verify", "--identity");
+}
+
+#[test]
+fn the_plan_says_how_to_replace_the_last_administrator() {
+    let mut site = Site::new().bootstrap(1, "");
+    enable_backups(&site, "");
+    let good = archive(&site, "good");
+    let token = site.ok("mmapctl token rotate admin --overlap 0");
+    site.ok(&format!("mmapctl login --endpoint $M0 --cacert 0/data/tls/ca.pem --token {token}"));
+    archive(&site, "mistake");
+    kill_all(&mut site);
+
+    site.start(0, &format!("recover --majority-is-lost --revision {good}"));
+    let plan = site.output(0);
+    let (_, advice) = plan.split_once("no administrator").expect(&plan);
+    let command = advice.split('`').nth(1).expect("a command");
+    let token = site.ok(&command.replace("NODE", "$M0").replace("DIR", "0/data"));
+    assert_eq!(site.ok(&format!("mmapctl --token {token} get order")), "good");
 }
 
 /// Writes the key `order`, and returns the path of the segment that has the write.
@@ -166,7 +185,9 @@ fn a_survivor_fills_a_gap_and_the_recovery_can_stop_before_a_corrupt_segment() {
     let (_, option) = refusal.split_once("to stop there, use ").expect(&refusal);
     site.start(2, &format!("recover --majority-is-lost {option}"));
     assert_eq!(site.ok("mmapctl get order"), "intact");
-    assert_has(&finding(&site, "mmapctl", "access-restored").observed, &["incomplete"]);
+    let incident = finding(&site, "mmapctl", "access-restored");
+    assert_eq!(incident.severity, Severity::Failure);
+    assert_has(&incident.observed, &["accounts are unknown"]);
 }
 
 #[test]
@@ -182,6 +203,13 @@ fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
     kill_all(&mut site);
     site.start(0, &format!("recover --majority-is-lost --revision {mistake}"));
     site.ok("mmapctl backups now");
+    let history = site.json("mmapctl history order --from archive");
+    assert_eq!(history["changes"][0]["revision"], mistake, "{history}");
+    assert!(history["oldest_revision"].as_u64() < Some(mistake), "{history}");
+    let text = site.ok("mmapctl history order --from archive 2>&1");
+    assert_has(&text, &[&format!("to revision {mistake} (")]);
+    let old = site.ok("ls -d archive/*/ | grep -v $(mmapctl cluster id)");
+    assert_has(&site.ok(&format!("mmapctl history order --from {old}")), &["discarded"]);
 
     let advice = wait("the advice", || {
         site.run(&format!("mmapctl undo {mistake}")).err().filter(|it| it.contains("predecessor"))
@@ -211,9 +239,11 @@ fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
         ),
     );
     assert_eq!(site.ok("mmapctl get order"), "mistake");
-    // Only the first cluster has the revocation.
-    assert_has(&site.output(0), &[r#"token "contractor" works again"#]);
+    assert_has(&site.output(0), &[r#"token "contractor" is expired"#]);
     archive(&site, "third");
+    // The second cluster was discarded as a whole.
+    let history = site.json("mmapctl history order --from archive");
+    assert_eq!(history["changes"][1]["revision"], mistake, "{history}");
     assert_has(
         &site.ok("mmapd restore --from archive --dir copy; mmapd export --dir copy"),
         &["third"],

@@ -11,6 +11,7 @@
 //! | a quorum serves while the other nodes stay dead | always |
 //! | the desired members end up as voters, with every acknowledged write | while a majority of the volumes survives |
 //! | a successor has every acknowledged write of the mounted volumes and the archive | unless it begins at an earlier point |
+//! | a successor accepts the tokens that are valid both at its point and in the newest data | if it begins at an earlier point |
 //! | no node destroys the last copy of an acknowledged write | always |
 #![allow(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
@@ -21,6 +22,7 @@ mod minority;
 mod recovery;
 mod sources;
 mod splits;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -109,6 +111,8 @@ struct World {
     earlier_point: Option<Archived>,
     /// The keys that each drafted successor must have.
     expected: BTreeMap<ClusterId, Vec<String>>,
+    /// The tokens that each drafted successor must accept, if it begins at an earlier point.
+    expected_tokens: BTreeMap<ClusterId, BTreeSet<String>>,
     counts: Counts,
 }
 
@@ -146,6 +150,7 @@ impl World {
             order: None,
             earlier_point: None,
             expected: BTreeMap::new(),
+            expected_tokens: BTreeMap::new(),
             counts: Counts::new(),
         }
     }
@@ -501,6 +506,8 @@ fn no_plan_for_a_bug_breaks_a_recovery() {
         "recovered to a point",
         "restored",
         "resumed",
+        "kept a token",
+        "withdrew a token",
     ];
     run_seeds(plan, &bugs, &situations);
 }

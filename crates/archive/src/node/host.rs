@@ -253,7 +253,8 @@ impl Host for NodeHost {
 
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault> {
         let view = self.node.local_view().map_err(Fault::unavailable)?;
-        Ok(view.ancestors().map_err(Fault::unavailable)?.into_iter().map(Into::into).collect())
+        let ancestors = view.ancestors().map_err(Fault::unavailable)?;
+        Ok(Predecessor::all(&ancestors, &view.origins().map_err(Fault::unavailable)?))
     }
 
     async fn begin_backup(&self) -> Result<(Snapshot, FullBackup), Fault> {

@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use crate::error::{Error, Remedy};
 use crate::replay::{Point, Target};
-use crate::safeguards::LaterAccounts;
+use crate::safeguards::withdraw_access;
 use crate::source::{Progress, Report};
 use archiver::Fault;
 pub use archiver::witness::Growth;
 pub use destination::backup_settings;
+use engine::LaterAccounts;
 use engine::recovery_source::Choice;
 pub use engine::recovery_source::RecoverySource;
 pub use find::FoundArchive;
@@ -156,7 +157,7 @@ impl Plan<'_> {
         let mut later = LaterAccounts::default();
         let mut newest = None;
         if let Some(found) = self.archive.as_ref().filter(|_| is_earlier) {
-            later.add_predecessors(&found.archive, target, draft)?;
+            found.archive.add_predecessors_accounts(&mut later, target, draft)?;
             let state = self.newest_state(found, draft)?;
             later.add(state.as_ref().map(|(_, view)| view), self.last_entry())?;
             newest = state
@@ -177,8 +178,9 @@ impl Plan<'_> {
         draft.details.recover_setting =
             config.cluster.automatic.then(|| config.cluster.recover.clone());
         if is_earlier {
-            draft.details.access = later.undone_by(&view)?;
+            withdraw_access(draft, &view, &later)?;
         } else if let Some(note) = self.restore_note() {
+            draft.details.has_earlier_accounts = note.details.has_earlier_accounts;
             draft.details.access = note.details.access.clone();
             draft.original = Some((note.source, note.revision));
             draft.point_ms = note.point_ms;

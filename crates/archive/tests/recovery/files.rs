@@ -218,6 +218,7 @@ impl Site {
         let predecessor = |it: &Cluster| Predecessor {
             cluster: it.id().to_string(),
             index: it.last,
+            kept: None,
             replaced_ms: Some(cluster.time_ms(cluster.base)),
         };
         let manifest = Manifest {

@@ -19,7 +19,7 @@ pub(super) const ADMIN: &str = "admin";
 /// The longest name, in bytes.
 pub const NAME_MAX: usize = 128;
 /// The most permissions of a role, and the most roles of a user or token.
-const LIST_MAX: usize = 256;
+pub(super) const LIST_MAX: usize = 256;
 /// The most users, roles, tokens and bindings. Every node indexes all of them after each change.
 const RECORDS_MAX: usize = 10_000;
 
@@ -96,6 +96,9 @@ pub struct Account {
     /// The lifetime that a rotation renews. Releases before 0.5.0 did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// The token had no expiry before a recovery gave it one, so an extension needs no TTL.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_permanent: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub previous: Vec<PreviousSecret>,
     /// Created through etcd's API, which cannot grant `lease` and `observe`: all its users have them.

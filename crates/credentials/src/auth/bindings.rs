@@ -80,12 +80,6 @@ impl Binding {
         })
     }
 
-    /// Whether every token that matches `other` also matches this binding.
-    pub(super) fn includes(&self, other: &Self) -> bool {
-        self.issuer == other.issuer
-            && self.claims.iter().all(|(pointer, value)| other.claims.get(pointer) == Some(value))
-    }
-
     pub(super) fn account(&self) -> Account {
         Account { roles: self.roles.clone(), owner: self.owner.clone(), ..Account::default() }
     }

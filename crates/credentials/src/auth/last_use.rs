@@ -109,10 +109,14 @@ impl AuthStore {
             return Some(ExpiringKind::InFile);
         }
         let token = self.accounts().tokens.get(name)?;
+        // The holder of a leaked token must not cause the advice to extend it.
+        if token.expires_ms == Some(super::withdrawal::WITHDRAWN_MS) {
+            return None;
+        }
         Some(if token.is_certificate {
             ExpiringKind::Certificate
         } else if token.sha256.as_ref() == Some(id.hash()) {
-            ExpiringKind::Secret { has_lifetime: token.ttl_ms.is_some() }
+            ExpiringKind::Secret { has_lifetime: token.ttl_ms.is_some() || token.was_permanent }
         } else {
             ExpiringKind::PreviousSecret
         })

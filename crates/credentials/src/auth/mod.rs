@@ -36,6 +36,7 @@ mod seeds;
 mod store;
 mod token;
 mod verifier;
+mod withdrawal;
 
 use std::sync::Arc;
 

@@ -18,6 +18,7 @@ impl Account {
     /// Lets a token expire `ttl_ms` from now, or never. No previous secret outlasts it.
     pub fn set_lifetime(&mut self, ttl_ms: Option<u64>, now_ms: u64) {
         self.ttl_ms = ttl_ms;
+        self.was_permanent = false;
         self.expires_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
         self.limit_previous(self.expires_ms.unwrap_or(u64::MAX), now_ms);
     }
@@ -75,7 +76,7 @@ impl Account {
         let why = if self.is_certificate {
             "the token's key and expiry are part of its certificate; create a new token with the \
              same owner"
-        } else if ttl_ms.is_none() && self.expires_ms.is_some() {
+        } else if ttl_ms.is_none() && self.expires_ms.is_some() && !self.was_permanent {
             "an older release did not record this token's lifetime; give a ttl"
         } else {
             return Ok(ttl_ms);

@@ -29,6 +29,22 @@ impl AppliedSecrets {
     pub fn has_token(&self) -> bool {
         !self.tokens.is_empty()
     }
+
+    /// Adds the secrets that `later` has applied and no longer accepts, because a file may still have
+    /// one. A secret that is still in use stays new, so its file applies it again.
+    pub(super) fn remember_withdrawn(&mut self, later: &Accounts) {
+        let is_root = |account: &&Account| account.roles.contains(ROOT);
+        let token = later.tokens.get(ADMIN).filter(is_root).filter(|it| it.expires_ms.is_none());
+        let user = later.users.get(ROOT).filter(is_root);
+        remember(&mut self.tokens, &later.seeds.tokens, token.and_then(|it| it.sha256.as_ref()));
+        let password = user.and_then(|it| it.password.as_ref());
+        remember(&mut self.passwords, &later.seeds.passwords, password);
+    }
+}
+
+fn remember<T: Clone + PartialEq>(applied: &mut Vec<T>, later: &[T], in_use: Option<&T>) {
+    let withdrawn = later.iter().filter(|it| Some(*it) != in_use && !applied.contains(it));
+    *applied = withdrawn.chain(applied.iter()).take(REMEMBERED).cloned().collect();
 }
 
 /// How a node's secret files compare with the [`AppliedSecrets`].

@@ -136,7 +136,7 @@ impl Newest<Change> {
     ) -> Result<Option<u64>, Failure> {
         let mut past = client::History::default();
         past.revision = period.to;
-        past.oldest_revision = period.from;
+        past.oldest_revision = period.oldest_revision();
         past.next_before = self.next_before(|it| it.revision);
         past.complete_since = Some(moment::utc(period.from_ms));
         past.changes = self.into_newest_first().collect();
@@ -209,7 +209,7 @@ impl Newest<Summary> {
             items: self.into_newest_first().map(Summary::finish).collect(),
             more: next_before.is_some(),
             next_before,
-            oldest_revision: period.from,
+            oldest_revision: period.oldest_revision(),
             complete_since: Some(moment::utc(period.from_ms)),
         };
         print_revisions(&page, output)?;

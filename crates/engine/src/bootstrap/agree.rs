@@ -179,7 +179,15 @@ impl InitialMember {
                 Some(source) => format!("a backup of revision {}", source.revision),
                 None => "nothing".to_owned(),
             };
-            format!("has restored {}, but this node {}", what(other), what(self))
+            if what(other) == what(self) {
+                format!(
+                    "has restored {} too, but with other data or accounts; restore all nodes \
+                     again, from the same backup and with the same release",
+                    what(other)
+                )
+            } else {
+                format!("has restored {}, but this node {}", what(other), what(self))
+            }
         } else if other.incarnations != self.incarnations
             || other.without != self.without
             || other.restored.as_ref().map(|it| it.first)

@@ -86,6 +86,21 @@ impl DataDir {
         Ok(())
     }
 
+    /// A directory in quarantine with the database of a former member, which may be the last copy.
+    pub fn quarantined_data(&self) -> Result<Option<PathBuf>, StoreError> {
+        let home = parent(&self.db);
+        let mut names = self.disk.list(&home.join("quarantine"))?;
+        names.retain(|name| name.starts_with("replaced-") || name.starts_with("recovered-"));
+        names.sort();
+        for name in names.iter().rev() {
+            let directory = quarantine_of(&home, name);
+            if self.disk.exists(&directory.join(self.db.file_name().unwrap_or_default()))? {
+                return Ok(Some(directory));
+            }
+        }
+        Ok(None)
+    }
+
     /// A name that begins with `prefix` and has no files yet. Timestamps are not unique.
     pub(super) fn unused_quarantine(&self, prefix: &str) -> Result<String, StoreError> {
         let files = |directory: &Path, name: &str| self.disk.list(&quarantine_of(directory, name));

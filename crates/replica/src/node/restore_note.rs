@@ -37,6 +37,8 @@ pub struct RestoreDetails {
     /// The source's last archived entry, if the data came from its archive.
     pub archived: Option<u64>,
     pub archive_url: Option<String>,
+    /// The accounts are those of an earlier point, without the access that was revoked since.
+    pub has_earlier_accounts: bool,
     pub access: RestoredAccess,
     /// Only a recovery reports `access` as an incident.
     pub is_recovery: bool,

@@ -36,7 +36,7 @@
   "arguments" (list "auth" "apply" "/etc/mmapd/input/$(CURRENT_LIST)" "--prune=k8s:")
   "env" (list $current) "sources" $sources | include "mmapd.mmapctl" -}}
 
-{{- /* A recovery restores earlier bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
+{{- /* A recovery can lose newer bindings. Clearing its value runs a new Job, also without Helm's revisions. */ -}}
 {{- $recovery := (.Values.recovery).cluster | default "" -}}
 {{- $prefix := printf "%s-access-" (trunc 47 $name) -}}
 {{- $job := print .Release.Revision $recovery $metadata $pod | sha256sum | trunc 8 | print $prefix -}}

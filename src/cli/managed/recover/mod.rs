@@ -164,7 +164,7 @@ async fn first_start(
     let view = handle.stale_view();
     let backup_url = recovery::backup_settings(config, &view)?.url;
     let has_earlier_accounts =
-        handle.restore_note().is_some_and(|it| !it.details.access.is_empty());
+        handle.restore_note().is_some_and(|it| it.details.has_earlier_accounts);
     let previous_url = Record::of(&view).unwrap_or_default().previous_url;
     Ok(Recovered {
         cluster: handle.cluster_id(),

@@ -114,13 +114,13 @@ impl Recovery<'_> {
         }
     }
 
-    /// Only the restored data shows what going back would undo.
+    /// Only the restored data shows which access going back withdraws.
     fn preview(&self, dir: &DataDir) -> Result<(), Fatal> {
         if self.args.target() == Target::Latest {
             return self
                 .plan
                 .restore_note()
-                .map_or(Ok(()), |it| report::access(&it.details.access));
+                .map_or(Ok(()), |it| report::access(it.details.access.lines()));
         }
         restore::preview(dir, &self.machine.alone(), |draft| {
             let filled = self.fill(draft)?;

@@ -9,7 +9,6 @@ use crate::exit::{Exit, Fatal};
 use api::moment;
 use archive::recovery::{ArchiveUrl, FoundArchive, Plan, PlanError, RecoverySource};
 use archive::{Point, Target};
-use credentials::auth::RestoredAccess;
 use credentials::pki::Roster;
 use files::shell_word;
 use replica::node::offline::Survey;
@@ -59,11 +58,11 @@ pub(super) fn restored(plan: &Plan<'_>, point: Point, draft: &Draft) -> Result<(
     if plan.inputs.target != Target::Latest {
         row("point", &format!("{point} of cluster {}; all later writes are lost", draft.source))?;
     }
-    access(&draft.details.access)
+    access(draft.access_lines())
 }
 
-pub(super) fn access(access: &RestoredAccess) -> Result<(), Fatal> {
-    access.lines().try_for_each(|line| row("access", &line))
+pub(super) fn access(mut lines: impl Iterator<Item = String>) -> Result<(), Fatal> {
+    lines.try_for_each(|line| row("access", &line))
 }
 
 pub(super) fn rehearsal(is_managed: bool, has_key: bool) -> Result<(), Fatal> {
@@ -186,7 +185,7 @@ impl Recovered {
         let Self { cluster, keys, backup_url, previous_url, has_earlier_accounts, enrolled } = self;
         let url = &machine.config.node.advertise;
         let accounts = if *has_earlier_accounts {
-            "are those of that point; if you have none of them, see \"The admin token is lost\" in docs/runbook.md"
+            "of that point stay valid unless they were revoked since; if you have none of them, see \"The admin token is lost\" in docs/runbook.md"
         } else {
             "stay valid"
         };

@@ -68,6 +68,7 @@ impl World {
         assert_eq!(Some(current), self.stricken, "node {id} has started a second cluster");
         self.cluster = Some(cluster);
         self.ruling = Default::default();
+        self.check_tokens(id);
         let archived = self.earlier_point.as_ref().unwrap_or(&self.archives[&current]);
         let mut keys = self.keys_in(&[self.download(archived)]);
         if self.earlier_point.is_none() {
@@ -216,6 +217,9 @@ impl World {
             self.chaos_tick(12);
             if self.rng.below(15) == 0 {
                 self.upload();
+            }
+            if disaster == Disaster::Mistake && tick.is_multiple_of(10) {
+                self.replace_token();
             }
             if disaster == Disaster::Mistake && tick == BEFORE_TICKS / 2 {
                 self.earlier_point = self.archives.values().next().cloned();

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use archiver::lineage::{self, Choice, Summary};
-use engine::OpenOptions;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::recovery_source::{self, ArchivedLog, RecoverySource, SurvivorEnd};
+use engine::{LaterAccounts, OpenOptions};
 use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Term};
-use state::backup::{Ancestor, InheritedBackups, record_ancestors, restart_archive};
-use state::{Limits, View};
+use state::backup::{Ancestor, InheritedBackups, change_rows, record_ancestors, restart_archive};
+use state::{Limits, Table, View};
 use store::inspect::{DbInspector, Findings, LogReport, inspect_log};
 use store::{Db, DbOptions, Identity, LogOptions, Receiver, StoreError};
 use testing::{SimDisk, Survival};
@@ -45,6 +45,14 @@ impl Replayed {
 
     fn view(&self) -> View {
         View::new(self.db.published().snapshot())
+    }
+
+    /// Withdraws the access that `newest` no longer grants.
+    fn withdraw_access(&mut self, newest: &Self) {
+        let mut later = LaterAccounts::default();
+        later.add(Some(&newest.view()), newest.end.last.index.0).unwrap();
+        let withdrawal = later.withdraw_from(&self.view(), 0).unwrap();
+        change_rows(&mut self.db, Table::Accounts, &withdrawal.rows).unwrap();
     }
 
     /// Writes this state as the draft of a new cluster, and returns its first index.
@@ -196,13 +204,19 @@ impl World {
         let log = ArchivedLog { restorable: last, chains, ..ArchivedLog::default() };
         let chain = |index| survivor.log.identity(index).map(|(_, chain)| chain);
         let newer = recovery_source::choose(survivor.end, chain, &log).unwrap().source;
-        let (name, source) = match (&self.earlier_point, newer) {
-            (Some(point), _) => ("recovered to a point", self.download(point)),
-            (None, RecoverySource::Survivor) => ("recovered from a survivor", survivor),
-            (None, RecoverySource::Archive) => ("recovered from the archive", archive),
+        let (mut name, mut source) = match newer {
+            RecoverySource::Survivor => ("recovered from a survivor", survivor),
+            RecoverySource::Archive => ("recovered from the archive", archive),
         };
-        self.count(name);
         let options = self.new_cluster_options(id);
+        if let Some(point) = &self.earlier_point {
+            let mut earlier = self.download(point);
+            self.note_tokens(options.fresh.cluster, &earlier.view(), &source.view());
+            earlier.withdraw_access(&source);
+            name = "recovered to a point";
+            source = earlier;
+        }
+        self.count(name);
         self.note_recovery(options.fresh.cluster);
         let replaced_ms = Some(self.now);
         self.change_dir(id, |dir| source.write_draft(dir, options, last.0, replaced_ms).map(drop))

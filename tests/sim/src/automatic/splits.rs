@@ -303,7 +303,7 @@ impl World {
         }
     }
 
-    fn view_of(&self, id: u64) -> View {
+    pub(super) fn view_of(&self, id: u64) -> View {
         View::new(self.lab.nodes[&id].core.published().snapshot())
     }
 

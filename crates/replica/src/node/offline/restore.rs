@@ -27,12 +27,12 @@ use crate::node::restore_note::{RestoreDetails, RestoreNote};
 use credentials::auth::Accounts;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
-use engine::node_ids;
+use engine::{Withdrawal, node_ids};
 use raft::types::{ClusterId, Index, LogId, Membership, NodeId, Term};
 use settings::Config;
 use state::backup::{
-    Ancestor, InheritedBackups, WITHOUT_HISTORY, drop_archive, drop_history, drop_row,
-    record_ancestors, restart_archive,
+    Ancestor, InheritedBackups, Origin, WITHOUT_HISTORY, change_rows, drop_archive, drop_history,
+    drop_row, record_ancestors, record_origins, restart_archive,
 };
 use state::{Table, View};
 use store::disk::LinuxDisk;
@@ -94,6 +94,7 @@ pub struct Draft {
     /// By default, the new cluster is a copy of `source` at the restored entry.
     pub ancestors: Option<Vec<Ancestor>>,
     pub backups: InheritedBackups,
+    pub withdrawal: Withdrawal,
     pub details: RestoreDetails,
     /// For [`Source::archive`].
     pub archive: Option<String>,
@@ -118,6 +119,7 @@ impl Draft {
             original: None,
             ancestors: None,
             backups: InheritedBackups::default(),
+            withdrawal: Withdrawal::default(),
             details: RestoreDetails::default(),
             archive: None,
             point_ms: None,
@@ -167,6 +169,11 @@ impl Draft {
             return Err(StoreError::io("open", self.path().display().to_string())(missing));
         }
         Db::take_over(self.disk.clone(), self.options.clone(), self.identity)
+    }
+
+    /// What an earlier point means for the accounts, for the operator.
+    pub fn access_lines(&self) -> impl Iterator<Item = String> {
+        self.withdrawal.lines.iter().cloned().chain(self.details.access.lines())
     }
 
     /// The state at the last checkpoint. Drop it before the draft changes.
@@ -280,10 +287,13 @@ fn complete(
 ) -> Result<(Restored, InitialMember), RestoreError> {
     let mut db = draft.open()?;
     drop_history(&mut db)?;
+    change_rows(&mut db, Table::Accounts, &draft.withdrawal.rows)?;
     let source =
         Ancestor { cluster: draft.source, index: db.state().applied.index.0, replaced_ms: None };
     let of_copy = source.with_older(View::new(db.published().snapshot()).ancestors()?);
     let mut ancestors = draft.ancestors.clone().unwrap_or(of_copy);
+    let mut origins = View::new(db.published().snapshot()).origins()?;
+    origins.insert(0, Origin { cluster: source.cluster, index: source.index });
     let (dropped_backup_url, members) = match purpose {
         Purpose::Restore => (drop_archive(&mut db)?, config.members()),
         Purpose::Recovery => (false, [(config.node.id, config.node.advertise.clone())].into()),
@@ -299,6 +309,9 @@ fn complete(
     };
     if draft.source != ClusterId::default() {
         record_ancestors(&mut db, &ancestors)?;
+        if purpose == Purpose::Recovery || db.state().rules >= state::rules::RESTORE_ORIGINS {
+            record_origins(&mut db, &origins)?;
+        }
     }
     checkpoint(&mut db)?;
     let reached = Description::of(draft.source, db.state());

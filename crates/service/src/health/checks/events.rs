@@ -37,10 +37,11 @@ fn name_restored_access(recovery: &RecoveryFacts, found: &mut Findings) -> Strin
         let observed = format!("After the recovery, {}.", change.what);
         found.add(Failure, ACCESS_RESTORED, None, observed).command.clone_from(&change.command);
     }
+    let has_hidden_names = !may_name && !access.changes.is_empty();
     format!(
-        "Revocations and rotations that a recovery has undone: {}. {}Repeat those that still apply, \
+        "A recovery went back to earlier accounts: {}. {}Repeat the revocations that still apply, \
          then acknowledge the event.",
-        crate::incidents::count(access),
-        if *may_name { "" } else { "Callers with `operate` see their names. " }
+        crate::incidents::summary(access),
+        if has_hidden_names { "Callers with `operate` see their names. " } else { "" }
     )
 }
