@@ -314,6 +314,13 @@ fn store_of(dir: &Path, keys: u32) {
     expect(&output(dir, &["import", "seed.json", "--config", "small.toml"], &[]), 0, &[], &[]);
 }
 
+/// The index of the first entry in a stopped node's log.
+fn first_entry(dir: &Path) -> u64 {
+    let dump = look(dir, &["dump", "--log-only", "--keys-only"]).stdout;
+    let first = dump.split(|byte| *byte == b'\n').nth(1).unwrap();
+    json(first)["index"].as_u64().unwrap()
+}
+
 pub(crate) fn json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).unwrap()
 }
@@ -324,14 +331,19 @@ fn a_map_survives_import_serving_and_export_and_looking_changes_nothing() {
     let seed = r#"{"color":"blue","a":"1","shape/round":"\u00e9\n","a":"2","z":""}"#;
     std::fs::write(dir.path().join("seed.json"), seed).unwrap();
     let imported = output(dir.path(), &["import", "seed.json"], &[]);
-    let said = ["imported 4 keys", "1 key occurred more than once", "revision 6"];
-    expect(&imported, 0, &[], &said);
+    expect(&imported, 0, &[], &["imported 4 keys", "1 key occurred more than once"]);
+    let base = first_entry(dir.path()) - 1;
+    let at_revision = format!("at revision {}", base + 6);
+    expect(&imported, 0, &[], &[&at_revision]);
     let again = output(dir.path(), &["import", "seed.json"], &[]);
     expect(&again, 2, &[], &["data/db.mmapd", "data already exists"]);
 
     let node = Running::start(dir.path(), &[]);
     let got = node.get("/v1/keys/color");
-    assert!(got.ends_with("\r\n\r\nblue") && got.contains("etag: \"2\""), "{got}");
+    assert!(
+        got.ends_with("\r\n\r\nblue") && got.contains(&format!("etag: \"{}\"", base + 2)),
+        "{got}"
+    );
     for command in ["check", "dump", "export"] {
         expect(&output(dir.path(), &[command], &[]), 77, &[], &["in use by another process"]);
     }
@@ -339,7 +351,13 @@ fn a_map_survives_import_serving_and_export_and_looking_changes_nothing() {
     assert_eq!(node.end().0, Some(0));
 
     let check = look(dir.path(), &["check"]);
-    expect(&check, 0, &["Clean", "4 keys at revision 6", ", clean shutdown", "entries 1"], &[]);
+    let entries = format!("entries {}", base + 1);
+    expect(
+        &check,
+        0,
+        &["Clean", &format!("4 keys {at_revision}"), ", clean shutdown", &entries],
+        &[],
+    );
     let check = look(dir.path(), &["check", "--json", "data/db.mmapd", "data/log"]);
     assert_eq!(json(&check.stdout)["clean"], true);
     assert_eq!(json(&check.stdout)["database"]["newest"]["keys"], 4);
@@ -351,7 +369,7 @@ fn a_map_survives_import_serving_and_export_and_looking_changes_nothing() {
     let keys: Vec<_> = lines.iter().filter(|line| line["type"] == "key").collect();
     assert_eq!(keys.len(), 4);
     assert_eq!((&keys[0]["key"], &keys[0]["value"]), (&"a".into(), &"2".into()));
-    assert_eq!((&keys[0]["create_revision"], &keys[0]["version"]), (&3.into(), &2.into()));
+    assert_eq!((&keys[0]["create_revision"], &keys[0]["version"]), (&(base + 3).into(), &2.into()));
     let few = look(dir.path(), &["dump", "--db-only", "--keys-only", "--prefix", "shape/"]);
     let few = few.stdout.split(|byte| *byte == b'\n').count();
     assert_eq!(few, 4, "state, one key, the line that counts, nothing after it");
@@ -513,7 +531,8 @@ fn settings_whose_audit_log_cannot_be_opened_are_not_sound() {
     assert!(!dir.path().join("audit").exists(), "asking about settings makes no files");
 }
 
-/// Name, what is done to the database and the log, and what the report must say.
+/// Name, what is done to the database and the log, and what the report must say. `+N` is the index
+/// of the log's Nth entry.
 type Damage = (&'static str, fn(&Path, &Path), &'static [&'static str]);
 
 const DAMAGES: &[Damage] = &[
@@ -551,7 +570,7 @@ const DAMAGES: &[Damage] = &[
             let file = log.join("0000000000000001.seg");
             flip(&file, position(&file, b"key-000003") + 2);
         },
-        &["0000000000000001.seg", "the payload is corrupt", "entry 5 of term 1", "export"],
+        &["0000000000000001.seg", "the payload is corrupt", "entry +5 of term 2", "export"],
     ),
     (
         "frame header",
@@ -559,12 +578,12 @@ const DAMAGES: &[Damage] = &[
             let file = log.join("0000000000000001.seg");
             flip(&file, position(&file, b"key-000003") - 8 - 48 + 9);
         },
-        &["the header of a frame is corrupt", "entries 5 to "],
+        &["the header of a frame is corrupt", "entries +5 to "],
     ),
     (
         "batch header",
         |_, log| flip(&log.join("0000000000000001.seg"), 4096 + 70),
-        &["byte 4096: batch", "entries 2 to 513"],
+        &["byte 4096: batch", "entries +2 to +513"],
     ),
     ("slot", |_, log| flip(&log.join("hard.state"), 4096 + 60), &["byte 4096", "slot 1 of 4"]),
     ("state gone", |_, log| std::fs::remove_file(log.join("hard.state")).unwrap(), &["vote"]),
@@ -595,6 +614,14 @@ fn every_kind_of_damage_is_told_with_its_place_and_nothing_is_changed() {
     store_of(whole.path(), 6000);
     expect(&look(whole.path(), &["check"]), 0, &["Clean", "6000 keys"], &[]);
     assert!(whole.path().join("data/log/0000000000000002.seg").exists(), "several segments");
+    let base = first_entry(whole.path()) - 1;
+    let with_indexes = |part: &str| {
+        let word = |word: &str| match word.strip_prefix('+') {
+            Some(nth) => (base + nth.parse::<u64>().unwrap()).to_string(),
+            None => word.to_owned(),
+        };
+        part.split(' ').map(word).collect::<Vec<_>>().join(" ")
+    };
     for (name, harm, parts) in DAMAGES {
         let dir = tempfile::tempdir().unwrap();
         for (path, bytes) in files_below(&whole.path().join("data")) {
@@ -607,7 +634,7 @@ fn every_kind_of_damage_is_told_with_its_place_and_nothing_is_changed() {
         let text = String::from_utf8_lossy(&check.stdout);
         assert_eq!(check.status.code(), Some(65), "{name}:\n{text}");
         for part in *parts {
-            assert!(text.contains(part), "{name} should say {part:?}:\n{text}");
+            assert!(text.contains(&with_indexes(part)), "{name} should say {part:?}:\n{text}");
         }
         let report = json(&look(dir.path(), &["check", "--json"]).stdout);
         assert!(!report["damage"].as_array().unwrap().is_empty(), "{name}");

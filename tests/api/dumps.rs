@@ -166,8 +166,10 @@ fn an_import_recognises_both_forms_with_and_without_the_old_option() {
 fn restored_revisions_begin_where_the_help_says() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    std::fs::write(dir.join("map"), r#"{"color":"blue"}"#).unwrap();
-    expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 1 key;"]);
+    let node = Running::start(dir, &[]);
+    ask(&node, "PUT", "/v1/keys/color", "blue");
+    node.signal("TERM");
+    node.end();
     expect(&output(dir, &["backup", "saved"], &[]), 0, &[], &[]);
     let restore = |place: &str, more: &[&str]| -> (u64, u64) {
         let place = [format!("{place}/db"), format!("{place}/log")];

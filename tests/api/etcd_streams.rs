@@ -12,9 +12,10 @@ use replica::node::backup::BackupReader;
 use serde_json::{Value, json};
 use settings::Config;
 
+use super::cli::{Running, expect, output};
 use super::etcd_calls::{call, put};
 use super::revoked::access;
-use crate::support::etcd::{Exchange, Http2, message, number};
+use crate::support::etcd::{Exchange, Http2, gateway, message, number};
 use crate::support::http::Server;
 use crate::support::process::wait;
 
@@ -69,6 +70,30 @@ fn one_stream_has_many_watches() {
     wait("progress", || {
         Some(next(stream)).filter(|it| (it.watch_id, it.header.revision) == (quiet, newest))
     });
+}
+
+#[test]
+fn a_watch_from_before_an_import_is_cancelled() {
+    let import = |keys: &str| {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("keys"), keys).expect("a file");
+        expect(&output(dir.path(), &["import", "keys"], &[]), 0, &[], &[]);
+        (Running::start(dir.path(), &[]), dir)
+    };
+    let address = |node: &Running| node.address.parse().expect("an address");
+    let old = import(r#"{"a":"old"}"#);
+    let written =
+        gateway(address(&old.0), "kv/put", json!({"key": "a", "value": "later"})).expect("a write");
+    let start = number(&written["header"]["revision"]) + 1;
+
+    let new = import(r#"{"a":"new","b":"","c":""}"#);
+    let grpc = Http2::to(address(&new.0));
+    let stream = &mut grpc.stream("Watch/Watch").expect("a stream");
+    for end in ["", "z"] {
+        create(stream, json!({"key": "a", "range_end": end, "start_revision": start}));
+        let cancelled = next(stream);
+        assert!(cancelled.canceled && cancelled.compact_revision > start.cast_signed(), "{end}");
+    }
 }
 
 #[test]

@@ -15,11 +15,11 @@ pub(super) enum Mark {
     /// The highest id of a member that was removed while no member had a higher one.
     RemovedMember = MetaPrefix::RemovedMember as u8,
     /// Earlier revisions may be those of another cluster, whose later changes this one never had. It is
-    /// set by a restore or a recovery, and when [`rules::QUIET_WATCHES`] begins, because
+    /// set by a restore, a recovery or an import, and when [`rules::QUIET_WATCHES`] begins, because
     /// older releases recorded none of these.
     OwnSince = MetaPrefix::OwnSince as u8,
-    /// The records up to this revision come from `mmapd import`, which begins revisions again. So a
-    /// client with any later revision may still know an older value of such a key.
+    /// The records up to this revision come from `mmapd import` of 0.8.0, which began revisions again.
+    /// So a client with any later revision may still know an older value of such a key.
     Imported = MetaPrefix::Imported as u8,
 }
 

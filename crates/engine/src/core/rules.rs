@@ -214,16 +214,6 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// Ends an offline import with an entry that repeats the active rules. The state then knows which records
-    /// were imported, and lets no watch resume because of them.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn end_import(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let payload = self.db.state().rules.encode().to_vec();
-        self.propose_own(EntryKind::Rules, payload.into(), actions).map(drop)
-    }
-
     /// Records in the database which rules the staged entries need, so that older binaries do not
     /// open it. Runs before each write to the log.
     pub(super) fn promise_rules(&mut self) -> Result<(), StoreError> {

@@ -4,21 +4,27 @@
 //! to the log, synced, applied and checkpointed like any other. The files are made beside the
 //! configured ones, and renamed when everything is durable: the database first and `hard.state`
 //! last. A node that starts in between finds files that do not belong together, and rejects them.
+//!
+//! As after a restore, the log begins at the current number of microseconds since 1970. A client that
+//! resumes with a revision of an earlier store is therefore told that it is compacted.
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::node::clock::Clock;
+use crate::node::clock::{Clock, wall_ms};
 use crate::node::options::{core_options, lock, open_options, peek};
+use crate::node::random::random_u64;
 use api::exported::{ReadError, Refusal, Shape, Summary, read_exported};
-use engine::data_dir::{DataDir, DraftKind};
-use engine::{Actions, Answer, Core, Event};
+use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
+use engine::{Actions, Answer, Core, Event, OpenOptions};
+use raft::types::{Index, LogId, Term};
 use settings::Config;
-use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
-use store::StoreError;
+use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, RULES, TTL_MAX_MS};
+use store::{Db, Disk, StoreError};
 
 /// Proposals that share a sync.
 const BATCH: usize = 512;
@@ -94,6 +100,26 @@ pub(super) fn check_empty(dir: &DataDir) -> Result<(), ImportError> {
     Ok(())
 }
 
+/// Creates an empty database and log whose revisions begin above those of any earlier store.
+fn create_files(disk: &Arc<dyn Disk>, options: &OpenOptions) -> Result<(), StoreError> {
+    let mut db = Db::open(disk.clone(), options.db.clone(), options.fresh)?;
+    db.promise(RULES)?;
+    let mut txn = db.begin();
+    txn.state_mut().rules = RULES;
+    txn.commit()?;
+    checkpoint(&mut db)?;
+    drop(db);
+    let beginning = Beginning {
+        identity: options.fresh,
+        base: LogId { term: Term(1), index: Index(wall_ms().saturating_mul(1000)) },
+        chain: random_u64(),
+        // As in any new store, the settings of the first start name the member.
+        membership: Vec::new(),
+    };
+    beginning.rebase(disk, options.db.clone())?;
+    beginning.make_log(disk, options.log.clone())
+}
+
 impl Importer {
     /// Begins a store at the configured place.
     ///
@@ -106,6 +132,7 @@ impl Importer {
         let mut options = open_options(config, dir.place()?);
         options.db.path = files.db;
         options.log.dir = files.log;
+        create_files(dir.disk(), &options)?;
         let (parts, _) = engine::open(dir.disk().clone(), options)?;
         let mut importer = Self {
             core: Core::new(parts, core_options(config)),
@@ -253,8 +280,6 @@ impl Importer {
     /// Makes everything durable and renames the files to their final names.
     pub fn finish(mut self) -> Result<Imported, StoreError> {
         self.flush()?;
-        self.core.end_import(&mut self.actions)?;
-        self.settle()?;
         self.tick_until(|core| core.is_idle() && core.db().dirty_bytes() == 0)?;
         self.core.stop()?;
         let db = self.core.db();
