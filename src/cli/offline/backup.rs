@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use indicatif::ProgressStyle;
 
-use super::node_files::{NodeFiles, bar, open_store};
+use super::node_files::{NodeFiles, WithoutLog, bar, open_store};
 use crate::cli::output::print_warnings;
 use crate::exit::{Exit, Fatal};
 use archive::Target;
@@ -42,7 +42,7 @@ const TICK: Duration = Duration::from_millis(100);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn backup(args: &BackupArgs) -> Result<Exit, Fatal> {
-    let (config, files) = open_store(args.node_files.load()?)?;
+    let (config, files) = open_store(args.node_files.load()?, WithoutLog::Warn)?;
     if fs::symlink_metadata(&args.file).is_ok() {
         let message = format!("{} already exists; nothing was written", args.file.display());
         return Err(Fatal { exit: Exit::Usage, message });

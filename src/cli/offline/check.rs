@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::node_files::{Paths, bar, stdout, written};
+use super::node_files::{Paths, WithoutLog, bar, stdout, written};
 use crate::exit::{Exit, Fatal};
 use crate::server::managed::integrity;
 use replica::node::node_ids;
@@ -20,7 +20,7 @@ pub(crate) struct CheckArgs {
 }
 
 pub(crate) fn check(args: &CheckArgs) -> Result<Exit, Fatal> {
-    let (config, files) = args.paths.open()?;
+    let (config, files) = args.paths.open(WithoutLog::Warn)?;
     let progress = bar(files.size_bytes()?, "checking");
     let mut checked =
         files.check(&node_ids(&config.members()), &mut |bytes| progress.inc(bytes))?;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::node_files::{Paths, stdout, written};
+use super::node_files::{Paths, WithoutLog, stdout, written};
 use crate::exit::{Exit, Fatal};
 use replica::node::node_ids;
 use replica::node::offline::Wanted;
@@ -29,7 +29,7 @@ pub(crate) struct DumpArgs {
 }
 
 pub(crate) fn dump(args: &DumpArgs) -> Result<Exit, Fatal> {
-    let (config, files) = args.paths.open()?;
+    let (config, files) = args.paths.open(WithoutLog::Warn)?;
     let wanted = Wanted {
         log: !args.db_only,
         db: !args.log_only,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::node_files::{Paths, bar, stdout, written};
+use super::node_files::{Paths, WithoutLog, bar, stdout, written};
 use crate::exit::{Exit, Fatal};
 use files::Output;
 use replica::node::node_ids;
@@ -38,12 +38,7 @@ enum Encoding {
 }
 
 pub(crate) fn export(args: &ExportArgs) -> Result<Exit, Fatal> {
-    let (config, files) = args.paths.open()?;
-    if !files.has_log()? {
-        return Err(Fatal::failure(
-            "nothing was exported without the log; `mmapd dump --db-only` prints the last checkpoint",
-        ));
-    }
+    let (config, files) = args.paths.open(WithoutLog::Fail)?;
     let newest = files.newest(&node_ids(&config.members()), config.storage.map_max)?;
     let Some(path) = &args.output else {
         let mut out = stdout();

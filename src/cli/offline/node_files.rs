@@ -139,17 +139,24 @@ impl Paths {
     }
 
     /// Loads the settings, then opens and locks the files.
-    pub(crate) fn open(&self) -> Result<(Config, Files), Fatal> {
-        open_store(self.node_files.load_with(
-            self.at_db.as_ref(),
-            self.at_log.as_ref(),
-            Vec::new(),
-        )?)
+    pub(crate) fn open(&self, without_log: WithoutLog) -> Result<(Config, Files), Fatal> {
+        let (db, log) = (self.at_db.as_ref(), self.at_log.as_ref());
+        open_store(self.node_files.load_with(db, log, Vec::new())?, without_log)
     }
 }
 
+/// What a command does with a database whose log is missing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WithoutLog {
+    Warn,
+    Fail,
+}
+
 /// Opens and locks the files. A database in quarantine gets the log that was moved with it.
-pub(crate) fn open_store(mut config: Config) -> Result<(Config, Files), Fatal> {
+pub(crate) fn open_store(
+    mut config: Config,
+    without_log: WithoutLog,
+) -> Result<(Config, Files), Fatal> {
     let settings::Storage { db, log, .. } = &mut config.storage;
     let candidates = db.canonicalize().ok().and_then(|db| quarantined_logs(&db, log));
     if let Some(found) = candidates.into_iter().flatten().find(|it| it.join("hard.state").exists())
@@ -158,11 +165,18 @@ pub(crate) fn open_store(mut config: Config) -> Result<(Config, Files), Fatal> {
     }
     let files = Files::open(db, log)?;
     if !files.has_log()? {
-        print_warnings(&[format!(
+        let cause = format!(
             "{} has no log, so all writes after the database's last checkpoint are missing; if the \
              log is elsewhere, pass --db and --log",
             log.display()
-        )]);
+        );
+        match without_log {
+            WithoutLog::Warn => print_warnings(&[cause]),
+            WithoutLog::Fail => {
+                let remedy = "Otherwise `mmapd dump --db-only` prints that checkpoint";
+                return Err(Fatal::failure(format!("{cause}. {remedy}")));
+            }
+        }
     }
     Ok((config, files))
 }
