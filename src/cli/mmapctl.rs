@@ -239,8 +239,8 @@ fn failure(fatal: Fatal) -> Failure {
 /// Arguments of `backup`.
 #[derive(Args, Debug)]
 pub(super) struct Backup {
-    /// The backup file; - for standard output. An existing backup is replaced only after the new
-    /// one is verified. Other files are never overwritten.
+    /// The backup file; - for standard output. An older backup of this cluster is replaced after the
+    /// new one is verified. Other files are never overwritten.
     file: PathBuf,
     /// Save the node's own state, which needs no quorum but may lack the latest writes.
     #[arg(long)]
@@ -257,15 +257,16 @@ impl Backup {
             _ => None,
         };
         if let Some(command) = intended {
-            show::aside(&format!(
-                "warning: saving a backup file named \"{name}\"; for continuous backups, use \
-                 `{} {command}`",
+            return Err(Failure::usage(format!(
+                "this command takes a file name; for continuous backups, run `{} {command}`, or \
+                 write ./{name} to save a file with that name",
                 ctl::program()
-            ));
+            )));
         }
         ctl::check_same_cluster(common).await?;
         if self.file == Path::new("-") {
-            fetch(common, self.consistency(), &mut io::stdout().lock(), |_| false).await?;
+            let client = common.client()?;
+            fetch(common, &client, self.consistency(), &mut io::stdout().lock(), |_| false).await?;
             return Ok(());
         }
         let older = self.older()?;
@@ -281,8 +282,7 @@ impl Backup {
             let (file, cluster) = (self.file.display(), done.cluster);
             summary["replaced_cluster_id"] = other.to_string().into();
             show::aside(&format!(
-                "{file} was a backup of another cluster, {other}, and is replaced by one of \
-                 cluster {cluster}; name a file for each cluster to keep both"
+                "{file} was a backup of cluster {other}, from which cluster {cluster} was restored"
             ));
         }
         show::either(common.output, &summary, || {
@@ -329,7 +329,8 @@ impl Backup {
         };
         let (draft, mut file) = Draft::create(&to).map_err(wrong)?;
         let empty = |file: &mut File| file.set_len(0).and_then(|()| file.rewind()).is_ok();
-        let revision = fetch(common, self.consistency(), &mut file, empty).await?;
+        let client = common.client()?;
+        let revision = fetch(common, &client, self.consistency(), &mut file, empty).await?;
         file.sync_all().map_err(wrong)?;
         let part = draft.path().to_owned();
         let done = apart(move || verify_transfer(&part)).await?.map_err(failure)?;
@@ -346,11 +347,27 @@ impl Backup {
                     older.revision
                 )));
             }
+            Some(older) if older.cluster != done.cluster && !was_restored_from(&client, &older) => {
+                return Err(Failure::other(format!(
+                    "{} is a backup of another cluster, {}; nothing was replaced. Name another \
+                     file, or delete this one",
+                    self.file.display(),
+                    older.cluster
+                )));
+            }
             Some(_) => draft.replace(),
             None => draft.publish(),
         }
         .map_err(wrong)?;
         Ok(done)
+    }
+}
+
+/// Whether the cluster that has responded last is a successor of the backup's cluster.
+fn was_restored_from(client: &client::Client, backup: &Description) -> bool {
+    match (client.cluster_id(), backup.cluster.to_string().parse()) {
+        (Some(cluster), Ok(earlier)) => cluster.continues(&earlier),
+        _ => false,
     }
 }
 
@@ -361,13 +378,14 @@ const TRANSFERS: usize = 3;
 /// discard what was written, it starts again, perhaps on another node.
 async fn fetch<W: Write>(
     common: &Common,
+    client: &client::Client,
     consistency: client::Consistency,
     out: &mut W,
     empty: fn(&mut W) -> bool,
 ) -> Result<u64, Failure> {
     let template = "{spinner} {msg} {bytes} {binary_bytes_per_sec}";
     let unwritten = |error: io::Error| Failure::other(format!("writing it: {error}"));
-    let (client, mut transfers) = (common.client()?, 0);
+    let mut transfers = 0;
     let mut backup = client.backup_with(consistency).await.map_err(Failure::of_read)?;
     let progress = show::progress(None, template, "backup".into());
     loop {

@@ -641,7 +641,12 @@ fn a_backup_replaces_an_older_one_and_no_other_file() {
 
     // A cluster that lost its data must not overwrite the last backup of it.
     let empty = Cluster::start(1, "");
-    assert_eq!(Ctl::of(&empty).fails(&["backup", &file]).0, FAILURE);
+    let unrelated = Ctl::of(&empty);
+    assert_eq!(unrelated.fails(&["backup", &file]).0, FAILURE);
+    // Nor may another cluster with a higher revision.
+    while unrelated.json(&["put", "a", "1"])["revision"].as_u64() <= third["revision"].as_u64() {}
+    let (code, why) = unrelated.fails(&["backup", &file]);
+    assert!(code == FAILURE && why.contains("another cluster"), "{why}");
     assert_eq!(ctl.json(&["verify", &file])["revision"], third["revision"]);
     assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 3, "nothing is left over");
 }

@@ -42,7 +42,7 @@ def test_connect_reaches_the_newest_node(monkeypatch: pytest.MonkeyPatch, variab
     before = os.environ.copy()
     with Node() as first, Node() as second:
         with Node() as third:
-            assert reached() == reached("") == third.url
+            assert reached() == third.url
             assert reached(REAL) == reached(context="a") == REAL
         assert reached() == second.url
         first.close()

@@ -14,7 +14,8 @@ URL = "http://127.0.0.1:1"
 def stderr_of(home: Path, variables: dict[str, str], arguments: str = "") -> list[str]:
     """Connects twice, and returns the warnings or the error."""
     (home / "mmapd").mkdir(exist_ok=True)
-    (home / "mmapd/contexts.json").write_text(json.dumps({"current": "a", "contexts": {"a": {"endpoints": [URL]}}}))
+    contexts = {"a": {"endpoints": [URL]}, "admin": {"endpoints": [URL], "token": "secret"}}
+    (home / "mmapd/contexts.json").write_text(json.dumps({"current": "a", "contexts": contexts}))
     env = {name: value for name, value in os.environ.items() if not name.upper().startswith("MMAP")}
     env |= {"XDG_CONFIG_HOME": str(home), **variables}
     program = f"import mmapd\nfor _ in range(2): mmapd.connect({arguments}).close()"
@@ -63,3 +64,18 @@ def test_misspelt_credentials_get_a_warning_unless_the_variable_is_set(tmp_path:
     ]
     advised = [line.split()[4] for line in stderr_of(tmp_path, dict.fromkeys(names, "secret"))]
     assert advised == ["MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]
+
+
+def test_a_misspelt_credential_does_not_act_as_the_contexts(tmp_path: Path) -> None:
+    slip = {"MMAPD_TOKENFILE": "secret"}
+    error = "MMAPD_TOKENFILE does not replace the context's credential; set MMAPD_TOKEN_FILE, or unset MMAPD_TOKENFILE"
+    assert stderr_of(tmp_path, slip, "context='admin'") == [f"ConfigError: {error}"]
+    assert "is ignored" in stderr_of(tmp_path, slip, "context='admin', token='own'")[0]
+    assert "is ignored" in stderr_of(tmp_path, {"MMAPD_CA_CERT": "secret"}, "context='admin'")[0]
+
+
+def test_an_empty_endpoint_argument_fails_and_an_empty_variable_is_unset(tmp_path: Path) -> None:
+    for endpoints in ["", " ,", [], [""]]:
+        [error] = stderr_of(tmp_path, {"MMAPD_ENDPOINTS": URL}, repr(endpoints))
+        assert error.startswith("ConfigError: `endpoints` is empty")
+    assert not stderr_of(tmp_path, {"MMAPD_ENDPOINTS": ""})

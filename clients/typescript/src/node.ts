@@ -37,16 +37,17 @@ interface Context {
  */
 export function connect(target: Target = {}): Client {
   const options = optionsOf(target);
+  if (options.endpoints != null && !nodeUrls(options.endpoints).length)
+    throw new ConfigError("`endpoints` is empty; omit it to use MMAPD_ENDPOINTS or the saved context");
   const { env } = process;
   const testNode = capturingNode();
-  const isUncaptured = !(nodeUrls(options.endpoints ?? "").length || options.context || testNode);
+  const isUncaptured = !(options.endpoints || options.context || testNode);
   const context = options.context || env.MMAPD_CONTEXT;
   const ambient = options.context && env.MMAPD_ENDPOINTS === testNode ? "" : env.MMAPD_ENDPOINTS;
   let given = options.endpoints ?? ambient ?? "";
   if (testNode && !context && !nodeUrls(given).length) given = testNode;
   const cacert = options.cacert || env.MMAPD_CACERT;
   const log = new Log(options.logger);
-  checkVariables(log, Boolean(nodeUrls(given).length || context));
   let token = options.token || (options.tokenFile ? undefined : env.MMAPD_TOKEN);
   const tokenPath = options.tokenFile || env.MMAPD_TOKEN_FILE;
   const tokenFile = !token && tokenPath ? tokenFromFile(tokenPath, log) : undefined;
@@ -62,12 +63,15 @@ export function connect(target: Target = {}): Client {
     saved = {};
   }
   let command = mayRead("MMAPD_TOKEN_COMMAND") ? env.MMAPD_TOKEN_COMMAND : undefined;
+  const hasCredential = () => Boolean(token || cert || command?.trim());
+  const hasOwn = hasCredential();
   if (!cert && !key) {
     cert = saved.cert ?? undefined;
     key = saved.key ?? undefined;
     command ??= saved.token_command;
     if (!command) token ||= saved.token ?? undefined;
   }
+  checkVariables(log, { givenCluster: Boolean(named.length || context), savedCredential: !hasOwn && hasCredential() });
   const tokenCommand = command?.trim() && !token ? new TokenCommand(command, log) : undefined;
   if (tokenCommand) token = () => tokenCommand.get();
   const hints = { hasTls: Boolean(cacert || saved.ca), hasCredential: Boolean(token || cert), saved: saved.endpoints };

@@ -17,16 +17,19 @@ export function mayRead(variable?: string): boolean {
 }
 
 /**
- * Throws if the saved context or the default endpoint would be used in place of a misspelt variable, and warns of a
- * misspelt credential. Messages omit the values, which may contain a password.
+ * Throws if the saved context or the default endpoint would be used in place of a misspelt variable, and warns of any
+ * other misspelt credential. Messages omit the values, which may contain a password.
  */
-export function checkVariables(log: Log, hasCluster: boolean): void {
+export function checkVariables(log: Log, uses: { givenCluster: boolean; savedCredential: boolean }): void {
   if (!mayRead()) return;
   for (const [name, value] of Object.entries(process.env)) {
     const intended = intendedBy(name);
     if (!value || !intended || intended === name) continue;
     if (SELECTORS.includes(intended)) {
-      if (!hasCluster) throw new ConfigError(`${name} does not select the cluster; set ${intended}, or unset ${name}`);
+      if (!uses.givenCluster)
+        throw new ConfigError(`${name} does not select the cluster; set ${intended}, or unset ${name}`);
+    } else if (uses.savedCredential && intended !== "MMAPD_CACERT") {
+      throw new ConfigError(`${name} does not replace the context's credential; set ${intended}, or unset ${name}`);
     } else if (!(intended in process.env || warned.has(name))) {
       warned.add(name);
       log.warn(`${name} is ignored; set ${intended} instead`);

@@ -37,7 +37,7 @@ test("connect reaches the newest node", PATIENCE, async () => {
       await using first = await startNode();
       await using second = await startNode();
       await using third = await startNode();
-      assert.deepEqual([await reached(), await reached({ endpoints: [] })], [third.url, third.url]);
+      assert.equal(await reached(), third.url);
       assert.deepEqual([await reached({ endpoints: REAL }), await reached({ context: "a" })], [REAL, REAL]);
       await third.close();
       assert.equal(await reached(), second.url);

@@ -10,7 +10,7 @@ const url = "http://127.0.0.1:1";
 const home = mkdtempSync(`${tmpdir()}/mmapd-`);
 after(() => rmSync(home, { recursive: true }));
 mkdirSync(`${home}/mmapd`);
-const saved = { a: { endpoints: [url] } };
+const saved = { a: { endpoints: [url] }, admin: { endpoints: [url], token: "secret" } };
 writeFileSync(`${home}/mmapd/contexts.json`, JSON.stringify({ current: "a", contexts: saved }));
 
 /** Connects twice, and returns the warnings or the error. */
@@ -60,4 +60,20 @@ test("misspelt credentials get a warning, unless the variable is set", () => {
   const names = "MMPAD_KEY MMAPD_CA_CERT MMAPD_TOKEN_FILES MMAPD_TOKEN2 MMAPD_TOKEN MMAPD_PORT".split(" ");
   const advised = stderrOf(Object.fromEntries(names.map((name) => [name, "secret"]))).map((line) => line.split(" ")[5]);
   assert.deepEqual(advised, ["MMAPD_KEY", "MMAPD_CACERT", "MMAPD_TOKEN_FILE"]);
+});
+
+test("a misspelt credential does not act as the context's", () => {
+  const admin = { context: "admin" };
+  const error =
+    "MMAPD_TOKENFILE does not replace the context's credential; set MMAPD_TOKEN_FILE, or unset MMAPD_TOKENFILE";
+  assert.deepEqual(stderrOf({ MMAPD_TOKENFILE: "secret" }, admin), [`ConfigError: ${error}`]);
+  assert.match(stderrOf({ MMAPD_TOKENFILE: "secret" }, { ...admin, token: "own" }).join(), /is ignored/);
+  assert.match(stderrOf({ MMAPD_CA_CERT: "secret" }, admin).join(), /is ignored/);
+});
+
+test("an empty endpoint argument fails, and an empty variable is unset", () => {
+  for (const endpoints of ["", " ,", [], [""]]) {
+    assert.match(stderrOf({ MMAPD_ENDPOINTS: url }, { endpoints }).join(), /^ConfigError: `endpoints` is empty/);
+  }
+  assert.deepEqual(stderrOf({ MMAPD_ENDPOINTS: "" }), []);
 });

@@ -14,12 +14,13 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::endpoints::parse_time;
+use super::missing_slash::Matches;
 use super::{Common, Failure, Output, certificates, show, whoami};
 use api::encoding::encode_key;
 use api::text::{password_warning, read_text};
 use api::units::{DURATION_FORMS, parse_duration};
-use client::CallerRight;
 use client::accounts::{AccountChange, NewToken, NewUser, RoleChange, RoleInfo, Secret, TokenInfo};
+use client::{CallerRight, Client};
 
 /// The verbs that are limited to keys.
 const KEY_VERBS: [&str; 3] = ["read", "write", "lock"];
@@ -117,6 +118,18 @@ impl Rights {
         Ok(if rights.is_empty() { vec![all] } else { rights })
     }
 
+    /// Rejects a prefix that would grant its folder and other keys.
+    async fn check_slashes(&self, client: &Client) -> Result<(), Failure> {
+        let is_about_keys = |verb: &String| matches!(&*verb.to_lowercase(), "read" | "write");
+        if self.verbs.is_empty() || self.verbs.iter().any(is_about_keys) {
+            for prefix in self.prefix.iter().map(|it| it.as_bytes()) {
+                let matches = Matches::read(client, prefix).await?;
+                matches.check(prefix, ", or use --range for all of them")?;
+            }
+        }
+        Ok(())
+    }
+
     fn warn_about_wildcards(&self) {
         for scope in self.prefix.iter().chain(&self.exact) {
             show::warn_if_wildcard(scope.as_bytes());
@@ -129,6 +142,7 @@ impl Role {
         let client = common.client()?;
         if let Self::Set(it) | Self::Grant(it) = &self {
             it.warn_about_wildcards();
+            it.check_slashes(&client).await?;
         }
         let roles = match self {
             Self::Set(it) => vec![client.set_role(&it.name, it.parse(&["lease"])?).await?],

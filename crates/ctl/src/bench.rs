@@ -71,7 +71,7 @@ pub struct Bench {
     /// Comma-separated workloads; each runs separately.
     #[arg(long, value_enum, ignore_case = true, value_delimiter = ',', default_value = "put,get")]
     mix: Vec<Mix>,
-    /// The prefix for the test keys; all keys with this prefix are deleted afterwards.
+    /// The prefix for the test keys; the run creates a random folder there, and deletes it afterwards.
     #[arg(long, default_value = "mmapctl-bench/")]
     prefix: String,
     /// Show a latency histogram.

@@ -43,6 +43,14 @@ impl Transfer {
         if from == to || (self.prefix && (from.starts_with(to) || to.starts_with(from))) {
             return Err(Failure::usage("the source and the destination overlap"));
         }
+        let ends_in_word = String::from_utf8_lossy(to).ends_with(char::is_alphanumeric);
+        if self.prefix && from.ends_with(b"/") && ends_in_word {
+            let name = show::text(to);
+            return Err(Failure::usage(format!(
+                "the source is a folder, but its keys' names would be appended directly to \
+                 {name:?}; add the final slash to the destination"
+            )));
+        }
         let client = common.client()?;
         let list =
             |name| if self.prefix { client.list().prefix(name) } else { only(&client, name) };
@@ -51,9 +59,7 @@ impl Transfer {
             show::warn_if_wildcard(from);
             return Err(Failure::not_found(format!("no key matches {:?}", show::text(from))));
         }
-        if deletes_source {
-            Matches::default().with(from, sources.iter().map(|it| &*it.key)).check(from, "")?;
-        }
+        Matches::default().with(from, sources.iter().map(|it| &*it.key)).check(from, "")?;
         let existing = list(to).all().await.map_err(Failure::of_read)?;
         let mut plan = Plan::default();
         for source in sources {

@@ -14,7 +14,7 @@ use super::fence::Fence;
 use super::lists::Ls;
 use super::past::{When, only};
 use super::prefix::KeyOrPrefix;
-use super::put_warnings::Written;
+use super::put_warnings::{Written, check_boolean, check_json};
 use super::{Common, Failure, Output, advice, program, show};
 use api::show_duration;
 use client::Consistency;
@@ -172,10 +172,11 @@ impl Put {
         if let Some(value) = self.value.as_ref().filter(|value| *value != "-") {
             let file = value.as_bytes().strip_prefix(b"@").map(OsStr::from_bytes);
             if let Some(file) = file.filter(|file| Path::new(file).is_file()) {
-                let (value, file) = (value.display(), file.display());
-                show::aside(&format!(
-                    "this stores the text {value}; --file {file} stores what is in that file"
-                ));
+                let file = show::text(shell_word(file).as_bytes());
+                return Err(Failure::usage(format!(
+                    "@ does not read a file; pass --file {file} to store its contents, or pipe the \
+                     text to standard input to store it as it is"
+                )));
             }
             return Ok(value.as_bytes().to_vec().into());
         }
@@ -194,6 +195,11 @@ impl Put {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = self.fence.client(common).await?;
         let value = self.value()?;
+        match &self.content_type {
+            Some(content_type) => check_json(&value, content_type)?,
+            None if self.if_absent => {}
+            None => check_boolean(&client, self.key.as_bytes(), &value).await?,
+        }
         let mut put = client.put(self.key.as_bytes(), value.clone());
         if self.if_absent {
             put = put.only_if_absent();

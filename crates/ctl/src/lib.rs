@@ -182,8 +182,13 @@ impl Common {
         }
         credentials::read_token_file(&mut self)?;
         credentials::read_token_command(&mut self);
-        variables::check_ignored(&self)?;
+        let has_cluster = !self.endpoints.is_empty() || self.context.is_some();
+        let has_credential = credentials::is_given(&self);
         contexts::apply(&mut self)?;
+        variables::check_ignored(variables::Fallbacks {
+            cluster: !has_cluster,
+            credential: !has_credential && credentials::is_given(&self),
+        })?;
         if let Some(key) = &self.cert_key {
             show::warn_if_exposed(key);
         }

@@ -1,13 +1,15 @@
-//! Warns after a `put` whose value applications will probably read differently than its author meant.
-//! No message contains the value.
+//! Catches a `put` whose value applications will read differently than its author meant. A certain
+//! mistake is rejected before the write, and a probable one gets a warning after it. No message
+//! contains the value.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use serde::de::IgnoredAny;
 use tokio::time::timeout;
 
-use super::{ATTEMPT, show};
-use api::document::Value;
+use super::{ATTEMPT, Failure, show};
+use api::document::{Kind, Value};
 use client::{CallerRight, Client};
 use files::shell_word;
 
@@ -48,6 +50,48 @@ impl Type {
     }
 }
 
+/// Rejects text that is declared as JSON but is not, because `export` would fail for its folder.
+pub(super) fn check_json(value: &[u8], content_type: &str) -> Result<(), Failure> {
+    if Kind::of(content_type) == Kind::Json
+        && let Ok(text) = str::from_utf8(value)
+        && let Err(error) = serde_json::from_str::<IgnoredAny>(text.trim_start_matches('\u{feff}'))
+    {
+        return Err(Failure::usage(format!(
+            "the value is not valid JSON at line {}, column {}; correct it, or pass another \
+             --content-type",
+            error.line(),
+            error.column()
+        )));
+    }
+    Ok(())
+}
+
+/// Rejects an untyped word for "false" in place of a Boolean, because programs take a string for true.
+/// It passes if the current value cannot be read.
+pub(super) async fn check_boolean(
+    client: &Client,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(), Failure> {
+    if !matches!(value.trim_ascii(), b"False" | b"FALSE" | b"no" | b"No" | b"off" | b"Off") {
+        return Ok(());
+    }
+    let current_type = async {
+        if !may_read(client, key).await {
+            return None;
+        }
+        let current = client.get(key).raw().part(0..SETTING_MAX).await.ok()??;
+        Type::of(&current.bytes, &current.meta.content_type).ok()
+    };
+    if timeout(ATTEMPT, current_type).await == Ok(Some(Type::Boolean)) {
+        return Err(Failure::usage(
+            "the key holds a Boolean, and programs would take this string for true; write false, or \
+             pass --content-type text/plain to store the word",
+        ));
+    }
+    Ok(())
+}
+
 /// A successful `put`.
 pub(super) struct Written<'a> {
     pub(super) key: &'a [u8],
@@ -66,10 +110,7 @@ impl Written<'_> {
         if value.len() as u64 > SETTING_MAX || str::from_utf8(value).is_err() {
             return;
         }
-        let new = match Type::of(value, self.content_type.unwrap_or_default()) {
-            Ok(new) => new,
-            Err(why) => return show::warn_about([key], why),
-        };
+        let Ok(new) = Type::of(value, self.content_type.unwrap_or_default()) else { return };
         // A content type states the intent, and null is a placeholder for any type.
         let old = match self.content_type {
             Some(_) => None,
@@ -114,8 +155,9 @@ impl Written<'_> {
 
     async fn replaced_type(&self, client: &Client, new: Type) -> Option<Type> {
         let read = client.get(self.key).at_revision(self.replaced_at?).raw().part(0..SETTING_MAX);
-        // A denied read would appear in the audit log.
-        client.whoami().await.ok()?.rights.iter().find(|it| allows_reading(it, self.key))?;
+        if !may_read(client, self.key).await {
+            return None;
+        }
         match read.await {
             Ok(old) => {
                 let old = old.filter(|it| it.meta.size <= SETTING_MAX)?;
@@ -133,6 +175,11 @@ impl Written<'_> {
             Err(error) => error.is("range-not-satisfiable").then_some(Type::String),
         }
     }
+}
+
+/// Asks before a read, because a denied one would appear in the audit log.
+async fn may_read(client: &Client, key: &[u8]) -> bool {
+    client.whoami().await.is_ok_and(|caller| caller.rights.iter().any(|it| allows_reading(it, key)))
 }
 
 /// Ignores a permission whose scope is not UTF-8.

@@ -34,10 +34,25 @@ impl Settings {
             Self::Set { assignments } => parse(&assignments)?,
             Self::Unset { names } => names.into_iter().map(|name| (name, None)).collect(),
         };
+        if let Some(Some(url)) = changes.get("backup.url") {
+            check_backup_url(url)?;
+        }
         let mut listing = client.change_settings(&changes).await?;
         listing.settings.retain(|setting| changes.contains_key(&setting.name));
         print(common.output, &listing)
     }
+}
+
+/// Rejects a relative path. The empty URL disables backups.
+pub(super) fn check_backup_url(url: &str) -> Result<(), Failure> {
+    let url = url.trim();
+    if !url.is_empty() && !url.contains("://") && std::path::Path::new(url).is_relative() {
+        return Err(Failure::usage(
+            "a relative path would lead into each node's working directory; give a URL such as \
+             s3://BUCKET/PREFIX, or the absolute path of a shared directory",
+        ));
+    }
+    Ok(())
 }
 
 /// Accepts `NAME=VALUE...`, and `NAME VALUE`. No error quotes an argument, which may be a secret.

@@ -42,7 +42,7 @@ pub struct Torture {
     /// The number of keys that the clients share.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     keys: u64,
-    /// The prefix for the test keys; all keys with this prefix are deleted afterwards.
+    /// The prefix for the test keys; the run creates a random folder there, and deletes it afterwards.
     #[arg(long, default_value = "mmapctl-torture/")]
     prefix: String,
     /// Write the history to this file as JSON lines, even if the check passes.

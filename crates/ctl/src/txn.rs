@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::endpoints::parse_time;
 use super::fence::Fence;
+use super::missing_slash::Matches;
 use super::show;
 use super::{Common, Failure, Output, advice};
 use api::text::read_text;
@@ -47,7 +48,9 @@ pub struct Txn {
 impl Txn {
     /// Runs the transaction and prints the results.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let mut request = self.fence.client(common).await?.txn();
+        let client = self.fence.client(common).await?;
+        let mut request = client.txn();
+        let mut deleted_prefixes = Vec::new();
         let mut otherwise = false;
         for (number, line) in (1..).zip(self.lines()?) {
             let wrong = |why| Failure::usage(format!("line {number}, {}: {why}", begin(&line)));
@@ -61,8 +64,16 @@ impl Txn {
                     check_order(rest, &line).map_err(wrong)?;
                     request = request.when(compare(rest).map_err(wrong)?);
                 }
-                verb => request = step(request, otherwise, op(verb, rest).map_err(wrong)?),
+                verb => {
+                    request = step(request, otherwise, op(verb, rest).map_err(wrong)?);
+                    if let (b"del-prefix", [prefix]) = (verb, rest) {
+                        deleted_prefixes.push(prefix.to_vec());
+                    }
+                }
             }
+        }
+        for prefix in &deleted_prefixes {
+            Matches::read(&client, prefix).await?.check(prefix, "")?;
         }
         advice::name_cluster(common)?;
         let done = request.commit().await?;

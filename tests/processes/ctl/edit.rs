@@ -105,7 +105,8 @@ fn invalid_json_is_kept_but_not_written() {
     has(&said, "not valid JSON");
     assert_eq!(ctl.says(&["get", "hosts"]), "[1]");
 
-    ctl.says(&["put", "hosts", "[1] // ours", "--content-type=application/json"]);
+    let json = [("Content-Type", "application/json")];
+    cluster.nodes[0].client().ask("PUT", "/v1/keys/hosts", &json, b"[1] // ours").expect("a reply");
     assert_eq!(edit(&ctl, "hosts", "sed -i s/1/2/ \"$1\"").code, Some(0));
     assert_eq!(ctl.says(&["get", "hosts"]), "[2] // ours");
 }

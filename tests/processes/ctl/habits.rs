@@ -82,7 +82,9 @@ fn an_empty_value_is_written_only_if_it_was_meant() {
     // Other tools read a file there.
     fs::write(file, "in the file").expect("a file");
     let done = ctl.run(&["put", "color", &format!("@{file}")]);
-    assert!(done.status.success() && text(&done.stderr).contains("--file"), "a hint");
+    assert!(done.status.code() == USAGE && text(&done.stderr).contains("--file"), "a hint");
+    assert_eq!(ctl.says(&["get", "color"]), "");
+    assert!(ctl.with_input(&["put", "color"], format!("@{file}").as_bytes()).status.success());
     assert_eq!(ctl.says(&["get", "color"]), format!("@{file}"));
     let done = ctl.run(&["put", "color", "@nobody"]);
     assert_eq!(text(&done.stderr), "", "there is no such file");

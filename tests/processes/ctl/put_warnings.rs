@@ -6,7 +6,7 @@ use super::import::store;
 use super::support::process::Cluster;
 use super::support::programs::shell;
 use super::support::timing::no_pauses;
-use super::{Ctl, text};
+use super::{Ctl, USAGE, text};
 use crate::archive::has;
 
 /// Returns the warnings.
@@ -24,7 +24,7 @@ fn a_changed_type_gets_a_command_that_restores_it() {
     let ctl = Ctl::of(&cluster);
     let endpoint = format!("--endpoint={}", ctl.endpoints[0]);
     for (old, typed, corrected, meant) in [
-        (json!(true), "False", "false", json!(false)),
+        (json!(true), "disabled", "false", json!(false)),
         (json!("initial"), "918273645", "918273645", json!("918273645")),
         (json!(""), "918273645", "918273645", json!("918273645")),
         (json!(0.5), "0.750", "0.750", json!(0.75)),
@@ -39,7 +39,27 @@ fn a_changed_type_gets_a_command_that_restores_it() {
         assert_eq!(text(&shell(&cluster.nodes[0].dir, &command).output().unwrap().stderr), "");
         assert_eq!(ctl.json(&["export", "app"])["it's"], meant);
     }
-    has(&put(&ctl, &["a", "False", "--content-type=application/json"], ""), "not valid JSON");
+}
+
+#[test]
+fn a_value_that_would_be_misread_is_not_written() {
+    no_pauses();
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let json = "--content-type=application/json";
+    put(&ctl, &["flag", "true"], "");
+    for (args, remedy) in [
+        (&["put", "flag", "False"][..], "write false"),
+        (&["put", "flag", "off\n"], "write false"),
+        (&["put", "flag", "{bad", json], "not valid JSON"),
+    ] {
+        let (code, why) = ctl.fails(args);
+        assert!(code == USAGE && why.contains(remedy), "{args:?}: {why}");
+    }
+    assert_eq!(ctl.says(&["get", "flag"]), "true");
+    put(&ctl, &["flag", "off", "--content-type=text/plain"], "");
+    assert_eq!(put(&ctl, &["flag", "no"], ""), "");
+    put(&ctl, &["deep", json], &("[".repeat(200) + &"]".repeat(200)));
 }
 
 #[test]

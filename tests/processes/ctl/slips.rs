@@ -56,6 +56,14 @@ fn an_ignored_variable_is_an_error_unless_the_cluster_was_selected() {
     );
     let others = [("MMAPD_URL", ""), ("MMAPD_SERVICE_HOST", "a"), ("MMAPD_CLUSTER__NAME", "a")];
     assert_eq!(stderr("ls", &others), "");
+
+    stderr("login admin --token=saved", &[]);
+    let slip = [("MMAPD_TOKENFILE", "secret")];
+    let done = run("del --all", &slip);
+    let why = text(&done.stderr);
+    assert!(done.status.code() == USAGE && why.contains("set MMAPD_TOKEN_FILE"), "{why}");
+    assert!(stderr("ls --token=own", &slip).contains("is ignored"));
+    assert!(stderr("ls", &[("MMAPD_CA_CERT", "secret")]).contains("is ignored"));
 }
 
 #[test]
@@ -93,8 +101,12 @@ fn habits_from_other_stores_get_a_hint() {
         ("del app/*", NOT_FOUND, "use --prefix"),
         ("del app/*.tmp", NOT_FOUND, "not a wildcard\n"),
         ("del --prefix app/*/tmp*", SUCCESS, "not a wildcard\n"),
-        ("backup list", SUCCESS, "`mmapctl backups`"),
-        ("backup now", SUCCESS, "`mmapctl backups now`"),
+        ("backup list", USAGE, "`mmapctl backups`"),
+        ("backup now", USAGE, "`mmapctl backups now`"),
+        ("backup ./now", SUCCESS, ""),
+        ("mv --prefix app/ new", USAGE, "final slash"),
+        ("cp --prefix app/ new", USAGE, "final slash"),
+        ("cp --prefix app/ new_", SUCCESS, ""),
     ] {
         let done = ctl.command(&words(line)).current_dir(&node.dir).output().unwrap();
         let why = text(&done.stderr);
@@ -187,7 +199,17 @@ fn a_prefix_that_matches_its_folder_and_other_keys_changes_nothing() {
         put("shop/a");
         put(other);
         let revert = format!("revert --prefix shop --revision {first}");
-        for line in ["del --prefix shop", "mv shop store --prefix", &revert] {
+        assert_eq!(ctl.fails(&["txn", "del-prefix shop"]).0, USAGE);
+        ctl.says(&words("role set locker --verbs lock --prefix shop"));
+        ctl.says(&words("role revoke locker --verbs lock --prefix shop"));
+        for line in [
+            "del --prefix shop",
+            "mv shop store --prefix",
+            "cp shop store --prefix",
+            "role set team --prefix shop",
+            "role grant locker --verbs READ --prefix shop",
+            &revert,
+        ] {
             let (code, why) = ctl.fails(&words(line));
             assert!(code == USAGE && why.contains("final slash"), "{line}: {why}");
         }
@@ -195,10 +217,24 @@ fn a_prefix_that_matches_its_folder_and_other_keys_changes_nothing() {
         ctl.says(&["del", other]);
     }
     put("shop/a");
+    ctl.says(&words("role set team --prefix shop"));
     assert!(ctl.says(&words("del --prefix shop")).starts_with("2 removed"));
     put("user1");
     put("user2");
     assert!(ctl.says(&words("del --prefix user")).starts_with("2 removed"));
+}
+
+#[test]
+fn a_transaction_deletes_a_prefix_without_the_read_permission() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    ctl.says(&["txn", "put shop/a 1", "put shops 1"]);
+    ctl.says(&words("role set drop --verbs write --all"));
+    let [admin, writer] = ["root", "drop"].map(|role| {
+        format!("--token={}", ctl.says(&["token", "create", role, "--role", role]).trim())
+    });
+    ctl.says(&["auth", "enable", &admin]);
+    assert!(ctl.says(&["txn", "del-prefix shop", &writer]).contains("del: 2"));
 }
 
 #[test]
@@ -210,6 +246,7 @@ fn a_number_is_not_compared_as_text_and_backups_need_a_whole_path() {
         (&["txn", "if value n > 9"][..], "min=N"),
         (&["txn", "IF VALUE n < -1.5 "], "min=N"),
         (&["backups", "enable", "my-bucket/mmapd"], "s3://"),
+        (&["settings", "set", "backup.url=my-bucket/mmapd"], "s3://"),
     ] {
         let (code, why) = ctl.fails(args);
         assert!(code == USAGE && why.contains(remedy), "{args:?}: {why}");

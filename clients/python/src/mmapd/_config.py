@@ -94,10 +94,11 @@ def resolve(
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
         if context and endpoints == test_node:
             endpoints = ""
+    elif not node_urls(endpoints):
+        raise ConfigError("`endpoints` is empty; omit it to use MMAPD_ENDPOINTS or the saved context")
     context = context or os.environ.get("MMAPD_CONTEXT")
     if test_node and not context and not node_urls(endpoints):
         endpoints = test_node
-    check_variables(has_cluster=bool(node_urls(endpoints) or context))
     if not token and not token_file:
         token = os.environ.get("MMAPD_TOKEN")
         token_file = os.environ.get("MMAPD_TOKEN_FILE")
@@ -113,12 +114,17 @@ def resolve(
             raise ConfigError(f"`endpoints` or MMAPD_ENDPOINTS names a node outside of context {context!r}")
         saved, own = {}, []
     command = os.environ.get("MMAPD_TOKEN_COMMAND")
+    has_own = bool(token or token_file or cert or (command or "").strip())
     if not cert and not key:
         cert, key = saved.get("cert"), saved.get("key")
         if command is None:
             command = saved.get("token_command")
         if not token_file and not command:
             token = token or saved.get("token")
+    check_variables(
+        has_cluster=bool(node_urls(endpoints) or context),
+        uses_saved_credential=not has_own and bool(token or cert or (command or "").strip()),
+    )
     if command and command.strip() and not token and not token_file:
         token = TokenCommand(command)
     has_credential = bool(token or token_file or cert)

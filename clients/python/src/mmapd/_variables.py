@@ -12,10 +12,10 @@ _ADDRESS = re.compile(r"MMAPD_(UR[LI]S?|ADDRS?|ADDRESS|HTTP_ADDR|HOSTS?|SERVERS?
 _warned: dict[str, object] = {}
 
 
-def check_variables(*, has_cluster: bool) -> None:
+def check_variables(*, has_cluster: bool, uses_saved_credential: bool) -> None:
     """Raises if the saved context or the default endpoint would be used in place of a misspelt variable.
 
-    A misspelt credential is logged, because `warnings.warn` would raise under `-W error`.
+    Any other misspelt credential is logged, because `warnings.warn` would raise under `-W error`.
     Messages omit the values, which may contain a password.
     """
     call = object()
@@ -26,6 +26,8 @@ def check_variables(*, has_cluster: bool) -> None:
         if intended in _SELECTORS:
             if not has_cluster:
                 raise ConfigError(f"{name} does not select the cluster; set {intended}, or unset {name}")
+        elif uses_saved_credential and intended != "MMAPD_CACERT":
+            raise ConfigError(f"{name} does not replace the context's credential; set {intended}, or unset {name}")
         # Atomic without a lock, which a fork could leave held.
         elif intended not in os.environ and _warned.setdefault(name, call) is call:
             log.warning("%s is ignored; set %s instead", name, intended)

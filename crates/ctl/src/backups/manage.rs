@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::settings::check_backup_url;
 use crate::{Common, Failure, Output, show};
 use client::{BackupsBody, Client, SettingChanges};
 
@@ -44,12 +45,7 @@ impl Enable {
         {
             return Err(Failure::usage("the URL or a key is empty"));
         }
-        if !self.url.contains("://") && std::path::Path::new(self.url.trim()).is_relative() {
-            return Err(Failure::usage(
-                "a relative path would lead into each node's working directory; give a URL such as \
-                 s3://BUCKET/PREFIX, or the absolute path of a shared directory",
-            ));
-        }
+        check_backup_url(&self.url)?;
         let has_keys = self.no_encryption || !self.encrypt_to.is_empty();
         let client = common.client()?;
         let endpoint = self.storage_endpoint.clone().or_else(|| self.s3_endpoint.clone());
