@@ -12,7 +12,7 @@ fn a_limited_token_learns_which_permission_it_lacks() {
     let entry = |name: &str, prefix: &str| {
         let hash = Hash::of(name.as_bytes());
         format!(
-            "[[tokens]]\nname = '{name}'\nsha256 = '{hash}'\nroles = ['{name}']\n\
+            "[[tokens]]\nname = '{name}'\nsha256 = '{hash}'\nroles = ['{name}']\nowner = 'team'\n\
              [[roles]]\nname = '{name}'\n\
              rights = [{{ verbs = ['read', 'write'], prefix = '{prefix}' }}, {{ verbs = ['lease'] }}]\n"
         )
