@@ -160,7 +160,9 @@ fn a_variable_that_would_leave_data_elsewhere_or_unprotected_stops_the_start() {
     fs::write(dir.join("node.toml"), "").unwrap();
     let given = ["--check-config", "--config=node.toml", "--db=x"];
     let harmless = ["MMAPD_DB", "MMAPD_CONFIG", "MMAPD_VERSION", "MMAPD_URL"].map(|it| (it, "x"));
-    expect(&output(dir, &given, &harmless), 0, &["is valid"], &[]);
+    let accepted = output(dir, &given, &harmless);
+    expect(&accepted, 0, &["is valid"], &[]);
+    assert!(!String::from_utf8_lossy(&accepted.stderr).contains("no effect"), "{accepted:?}");
     let here = dir.canonicalize().unwrap();
     expect(
         &output(dir, &["--check-config"], &[("MMAPD_DATA_DIR", here.to_str().unwrap())]),

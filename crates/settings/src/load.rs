@@ -568,6 +568,8 @@ impl Layers {
                 let meant = sections.find(|section| self.default_of(section, &key).is_some());
                 let meant = match (rest, meant) {
                     ("PORT", _) => "write PORT".to_owned(),
+                    // Scripts use these for the server's address and release, not for a backup or etcd.
+                    ("URL" | "VERSION", _) => continue,
                     (_, Some(section)) => format!("write MMAPD_{}__{rest}", section.to_uppercase()),
                     (_, None) => "config.toml lists every setting".to_owned(),
                 };
