@@ -22,7 +22,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::text::{TextReader, explain_json};
+use super::text::{NO_BREAK_SPACE, TextReader, explain_json, explain_json_at};
 
 /// The content type of values that are text.
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -30,6 +30,11 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const START: u64 = 20;
 /// Maximum length of the first object for format detection. mmapd never writes a longer line.
 const LINE_MAX: u64 = 32 << 20;
+
+/// What a top-level field may hold.
+const EXPECTED_VALUE: &str = "a string or {\"base64\":\"...\"}";
+const NOT_JSON: &str = "expected a JSON object or array, as written by `etcdctl get --prefix '' -w \
+                        json` or `consul kv export`";
 
 /// An object with more fields is not a line.
 const FIELDS_MAX: usize = 64;
@@ -81,6 +86,8 @@ pub struct Summary {
     /// Set if the input looks like Consul's without `flags`: a key whose value is text in base64.
     /// The values are passed on as they are written.
     pub base64_key: Option<String>,
+    /// The highest revision of the exported store that the input names; 0 if it names none.
+    pub revision: u64,
 }
 
 impl Summary {
@@ -124,9 +131,18 @@ impl<E> From<io::Error> for ReadError<E> {
 
 /// Calls `take` for every key in `input`. `prefer` applies only if the input is ambiguous.
 pub fn read_exported<E>(
-    mut input: impl Read,
+    input: impl Read,
     prefer: Option<Shape>,
     take: &mut dyn FnMut(Exported) -> Result<(), Refusal<E>>,
+) -> Result<Summary, ReadError<E>> {
+    read_with_revisions(input, prefer, &mut |key, _| take(key))
+}
+
+/// Like [`read_exported`], but also passes the highest revision that the input has named so far.
+pub fn read_with_revisions<E>(
+    mut input: impl Read,
+    prefer: Option<Shape>,
+    take: &mut dyn FnMut(Exported, u64) -> Result<(), Refusal<E>>,
 ) -> Result<Summary, ReadError<E>> {
     let mut start = Vec::new();
     input.by_ref().take(START).read_to_end(&mut start)?;
@@ -138,11 +154,11 @@ pub fn read_exported<E>(
     match start.first() {
         None => return Ok(Summary::default()),
         Some(b'{' | b'[') => {}
-        Some(_) => {
-            let why = "expected a JSON object or array, as written by `etcdctl get --prefix '' -w \
-             json` or `consul kv export`";
+        Some(_) if start.starts_with(NO_BREAK_SPACE.as_bytes()) => {
+            let why = "the file begins with a no-break space (U+00A0); remove it";
             return Err(ReadError::Content(why.into()));
         }
+        Some(_) => return Err(ReadError::Content(NOT_JSON.into())),
     }
     let mut first = Vec::new();
     let (shape, is_ambiguous) = detect(&mut input, &mut first)?;
@@ -155,6 +171,13 @@ pub fn read_exported<E>(
         Shape::Map => read_document(input, &mut taker)?,
     }
     Ok(taker.summary)
+}
+
+/// Whether the message of a [`ReadError::Content`] is one that a configuration file causes: the input
+/// is not JSON, or has typed or nested values.
+#[must_use]
+pub fn suggests_settings(why: &str) -> bool {
+    why == NOT_JSON || why.contains(EXPECTED_VALUE) || why.starts_with("unknown field")
 }
 
 /// Describes a binary file that users may mistake for an export.
@@ -237,15 +260,21 @@ impl<'de> Visitor<'de> for LineFields {
 
 /// Passes keys to the callback and counts them.
 struct Taker<'a, E> {
-    take: &'a mut dyn FnMut(Exported) -> Result<(), Refusal<E>>,
+    take: &'a mut dyn FnMut(Exported, u64) -> Result<(), Refusal<E>>,
     failed: Option<E>,
     summary: Summary,
 }
 
 impl<E> Taker<'_, E> {
+    /// etcd's gateway writes a revision as a string.
+    fn note_revision(&mut self, field: Option<&Value>) {
+        let revision = field.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+        self.summary.revision = self.summary.revision.max(revision.unwrap_or(0));
+    }
+
     fn give(&mut self, key: Exported) -> Result<(), String> {
         self.summary.keys += 1;
-        match (self.take)(key) {
+        match (self.take)(key, self.summary.revision) {
             Ok(()) => Ok(()),
             Err(Refusal::Unfit(why)) => Err(why),
             Err(Refusal::Failed(error)) => {
@@ -256,6 +285,9 @@ impl<E> Taker<'_, E> {
     }
 
     fn give_line(&mut self, mut line: Line, check: &mut DumpCheck) -> Result<(), String> {
+        self.note_revision(line.revision.as_ref());
+        self.note_revision(line.mod_revision.as_ref());
+        self.note_revision(line.index.max(line.applied_index).map(Value::from).as_ref());
         match line.kind() {
             Some("key") => self.give(line.exported()?)?,
             Some(kind) if line.value.is_some() => {
@@ -285,9 +317,43 @@ struct Seen {
     more: bool,
 }
 
+/// Yields each byte that may begin a no-break space in a read of its own. A buffered parser that stops
+/// at such a byte has then read nothing beyond it.
+struct SpaceSplitter<R> {
+    input: R,
+    /// The last read was such a byte.
+    is_at_lead: bool,
+}
+
+impl<R: BufRead> SpaceSplitter<R> {
+    const LEAD: u8 = NO_BREAK_SPACE.as_bytes()[0];
+
+    /// The character that the last read began, if it may be a no-break space.
+    fn current(&mut self) -> Vec<u8> {
+        match self.input.fill_buf() {
+            Ok([next, ..]) if self.is_at_lead => vec![Self::LEAD, *next],
+            Ok(_) | Err(_) => Vec::new(),
+        }
+    }
+}
+
+impl<R: BufRead> Read for SpaceSplitter<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let ready = self.input.fill_buf()?;
+        let ready = &ready[..ready.len().min(into.len())];
+        let lead = ready.iter().position(|byte| *byte == Self::LEAD);
+        let len = lead.map_or(ready.len(), |at| at.max(1));
+        into[..len].copy_from_slice(&ready[..len]);
+        self.input.consume(len);
+        self.is_at_lead = lead == Some(0);
+        Ok(len)
+    }
+}
+
 fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(), ReadError<E>> {
+    let mut input = SpaceSplitter { input, is_at_lead: false };
     // The parser reads single bytes, for which only `BufReader` has a fast path.
-    let mut json = serde_json::Deserializer::from_reader(io::BufReader::new(input));
+    let mut json = serde_json::Deserializer::from_reader(io::BufReader::new(&mut input));
     let mut seen = Seen::default();
     let read = Document { taker, seen: &mut seen }.deserialize(&mut json);
     let read = read.and_then(|()| json.end());
@@ -296,7 +362,7 @@ fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(),
     }
     read.map_err(|error| match error {
         error if error.is_io() => ReadError::Input(error.into()),
-        error => ReadError::Content(explain_json(&error)),
+        error => ReadError::Content(explain_json_at(&error, &input.current())),
     })?;
     if seen.is_etcd && seen.members > 0 {
         let why = "the file mixes etcdctl's format with another one";
@@ -428,6 +494,7 @@ struct EtcdKey {
     value: Option<String>,
     /// A number; the gateway writes it as a string.
     lease: Option<Value>,
+    mod_revision: Option<Value>,
 }
 
 /// A top-level field: either a key or part of an etcd response. The JSON type tells them apart, so
@@ -457,7 +524,7 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string or {\"base64\":\"...\"}")
+        f.write_str(EXPECTED_VALUE)
     }
 
     fn visit_str<J: de::Error>(self, text: &str) -> Result<(), J> {
@@ -473,6 +540,7 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
         let fields = Map::deserialize(MapAccessDeserializer::new(map))?;
         if self.name == "header" && fields.contains_key("cluster_id") {
             self.seen.is_etcd = true;
+            self.taker.note_revision(fields.get("revision"));
             return Ok(());
         }
         let fields = GivenFields::deserialize(Value::Object(fields)).map_err(de::Error::custom)?;
@@ -493,7 +561,8 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
             return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
         }
         self.seen.is_etcd = true;
-        while let Some(EtcdKey { key, value, lease }) = keys.next_element()? {
+        while let Some(EtcdKey { key, value, lease, mod_revision }) = keys.next_element()? {
+            self.taker.note_revision(mod_revision.as_ref());
             self.seen.has_value |= value.as_ref().is_some_and(|value| !value.is_empty());
             let exported = Exported::new(decode(&key)?, decode(&value.unwrap_or_default())?);
             let leased = lease.is_some_and(|id| id != 0 && id != "0");
@@ -551,7 +620,9 @@ struct Line {
     /// Marks a Consul key, whose value is in base64 without saying so.
     flags: Option<IgnoredAny>,
     /// Set in listings, and in the keys of etcd.
-    mod_revision: Option<IgnoredAny>,
+    mod_revision: Option<Value>,
+    /// The store's revision, on the state line and on the last line of a listing.
+    revision: Option<Value>,
     /// Set on log entry lines.
     index: Option<u64>,
     /// Set on the state line: the last applied entry.
@@ -674,10 +745,16 @@ fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<()
             let object = Cursor::new(text.clone()).chain(Tee(&mut input, &mut text));
             line = Line::deserialize(&mut serde_json::Deserializer::from_reader(object));
         }
-        let line = line.map_err(|error| match error {
-            error if error.is_io() => ReadError::Input(error.into()),
-            error => wrong(format!("{} (positions count from that line)", explain_json(&error))),
-        })?;
+        let line = match line {
+            Ok(line) => line,
+            Err(error) if error.is_io() => return Err(ReadError::Input(error.into())),
+            Err(error) => {
+                // The parser may have stopped within a character.
+                text.extend(input.fill_buf().unwrap_or_default().first());
+                let why = explain_json(&error, &text);
+                return Err(wrong(format!("{why} (positions count from that line)")));
+            }
+        };
         let may_be_etcd = line.encoding.is_none() && line.mod_revision.is_some();
         if may_be_etcd && serde_json::from_slice(&text).is_ok_and(|it| is_etcd_key(&it)) {
             return Err(wrong(ETCD_KEYS.into()));

@@ -15,6 +15,8 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// The byte-order mark.
 const MARK: char = '\u{feff}';
+/// Text that is copied from a web page has it in place of some spaces.
+pub const NO_BREAK_SPACE: &str = "\u{a0}";
 const QUOTES: [char; 2] = ['"', '\''];
 /// How much is read at once.
 const PIECE: usize = 64 << 10;
@@ -201,12 +203,21 @@ pub fn not_text(error: &io::Error) -> Option<NotText> {
     error.get_ref()?.downcast_ref().copied()
 }
 
-/// Describes an error in a JSON file, with its likely cause.
+/// Describes an error in the JSON `text`, with its likely cause.
 #[must_use]
-pub fn explain_json(error: &serde_json::Error) -> String {
+pub fn explain_json(error: &serde_json::Error, text: &[u8]) -> String {
+    let line = text.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
+    explain_json_at(error, rest.unwrap_or_default())
+}
+
+/// Like [`explain_json`]. `rest` begins with the byte at which the parser stopped.
+pub(crate) fn explain_json_at(error: &serde_json::Error, rest: &[u8]) -> String {
     let message = error.to_string();
     if error.is_eof() {
         format!("the file is truncated: {message}")
+    } else if error.is_syntax() && rest.starts_with(NO_BREAK_SPACE.as_bytes()) {
+        format!("{message}; replace the no-break space (U+00A0) there with a space")
     } else if message.starts_with("expected value") || message.starts_with("invalid number") {
         format!("{message}; JSON has no NaN or Infinity, and text needs double quotes")
     } else {

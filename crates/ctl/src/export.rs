@@ -109,8 +109,8 @@ impl Export {
         }
         show::warn_about(
             quoted.iter().map(|key| [folder, key.as_bytes()].concat()),
-            "this JSON is written as a string, so that it loads back as the same key and bytes; \
-             `mmapctl export` parses it",
+            "this JSON is written as a string, and loads back as text with the same bytes; `mmapctl \
+             export` keeps its type",
         );
         Ok(text)
     }

@@ -3,6 +3,7 @@
 use api::document::{Map, Value};
 
 use crate::DEPTH_MAX;
+use crate::scalar::reads_back;
 
 /// A key, its stored text, and that text as JSON, if it may be written without quotes.
 #[derive(Clone, Copy)]
@@ -18,11 +19,13 @@ impl Item<'_> {
     }
 }
 
-/// Whether `json`, once it is written as the value of `key`, is read as one key with the bytes `text`.
-/// A map would become a folder, a string would lose its quotes, and a list its spaces.
+/// Whether `json`, once it is written as the value of `key`, is read as one key with the JSON `text`.
+/// A map would become a folder, `1.0` would become text, a string would lose its quotes, and a list
+/// its spaces.
 pub(crate) fn loads_back(key: &str, text: &str, json: &Value) -> bool {
     let is_one_value = match json {
-        Value::Null | Value::Literal(_) | Value::List(_) => true,
+        Value::Null | Value::List(_) => true,
+        Value::Literal(_) => reads_back(text),
         Value::Map(map) => map.is_empty(),
         Value::Text(_) => false,
     };

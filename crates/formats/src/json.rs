@@ -56,7 +56,7 @@ fn syntax_error(text: &str, error: &serde_json::Error) -> Invalid {
     if text.trim().is_empty() {
         return Invalid("the file is empty".into());
     }
-    Invalid(api::text::explain_json(error))
+    Invalid(api::text::explain_json(error, text.as_bytes()))
 }
 
 struct Reader<'a> {

@@ -23,7 +23,7 @@ use std::fmt;
 use std::path::Path;
 
 use api::document::{Map, Value};
-use api::text::{NotText, read_text};
+use api::text::{NO_BREAK_SPACE, NotText, read_text};
 pub use env::needs_shell;
 pub use exports::{
     format_unless_export, is_ambiguous, is_map_of_strings, is_nested_json, repeated_name,
@@ -154,8 +154,8 @@ pub struct Parsed {
 pub struct Written {
     /// The file's content.
     pub text: String,
-    /// The keys whose JSON is written as a string, because it would not load back as the same key and
-    /// bytes otherwise. Empty for [`Writable::Env`], which has only strings.
+    /// The keys whose JSON is written as a string, because it would not load back as the same key,
+    /// bytes and type. Empty for [`Writable::Env`], which has only strings.
     pub quoted: Vec<String>,
 }
 
@@ -177,7 +177,9 @@ impl Invalid {
     fn with_paste_hint(self, text: &str) -> Self {
         if text.trim_start().starts_with("```") {
             Self(format!("{self}; remove the Markdown fence around the text"))
-        } else if let Some(at) = text.find('\u{a0}') {
+        } else if !self.0.contains("no-break space")
+            && let Some(at) = text.find(NO_BREAK_SPACE)
+        {
             Self(format!("{self}; note the no-break space on line {}", Lines::of(text).at(at)))
         } else {
             self

@@ -154,7 +154,7 @@ impl<'a> Flattener<'a> {
             Scalar::Json(_) | Scalar::AmbiguousNumber => {
                 noted.warnings.insert(Warning::TypeLost);
             }
-            Scalar::Ambiguous if self.typed && matches!(text, "no" | "No" | "off" | "Off") => {
+            Scalar::Ambiguous if matches!(text, "no" | "No" | "off" | "Off") => {
                 noted.is_misread = true;
             }
             Scalar::Ambiguous if self.typed => {
@@ -213,8 +213,8 @@ impl<'a> Flattener<'a> {
             "no and off would be stored as strings, which programs take for true, and 12e34 and 0o17 \
              as numbers; write false or a decimal number, or add quotes"
         } else {
-            "True and False would be stored as strings, which programs take for true; use `mmapctl \
-             import`, write true or false, or add quotes"
+            "no, off, False and True would be stored as strings, which programs take for true; write \
+             false or true, or add quotes. `mmapctl import` also accepts False and True"
         };
         let keys: Vec<_> = self.misread.iter().map(|key| format!("{key:?}")).collect();
         Err(Invalid(format!("{}: {why}", keys.join(", "))))

@@ -62,7 +62,7 @@ fn rejects(format: Format, text: impl AsRef<[u8]>, cause: &str) {
 
 #[test]
 fn values_keep_their_spelling() {
-    let values = ["007", "1.10", "no", "2026-12-31", "18446744073709551615", "$HOME", "1e3", "~"];
+    let values = ["007", "1.10", "NO", "2026-12-31", "18446744073709551615", "$HOME", "1e3", "~"];
     for value in values {
         reads(Yaml, &format!("a: {value}\n"), &[("a", value)]);
         reads(Env, &format!("a={value}\n"), &[("a", value)]);
@@ -93,7 +93,9 @@ fn an_unquoted_value_is_json_if_its_text_reads_back() {
         assert!(!is_json(Csv, format!("key,value\na,{value}")));
     }
     assert!(is_json(Yaml, "a: null".into()) && !is_json(Yaml, "a: ~".into()));
-    rejects(Yaml, "a: False\nb: [TRUE]\nc: 'False'\n", r#""a", "b": True and False"#);
+    let yaml = "a: False\nb: [TRUE]\nc: 'False'\nd: no\ne: No\nf: [off]\ng: Off\nno: 'no'\ni: on";
+    rejects(Yaml, yaml, r#""a", "b", "d", "e", "f", "g": no, off, False and True"#);
+    reads(Env, "a=no", &[("a", "no")]);
     rejects(Yaml, "a: True\n", "`mmapctl import`");
 }
 
@@ -109,8 +111,8 @@ fn json_is_written_as_such_unless_it_would_load_back_differently() {
         ("i", "invalid"),
     ]);
     let written = write_as(Writable::Yaml, &stored, "application/json").expect("text fits");
-    assert!(written.text.starts_with("a: false\nb: 1e3\nc:\n  - 1\n  - null\nd: \"[1, 2]\"\n"));
-    assert_eq!(written.quoted, ["d", "e", "g"]);
+    assert!(written.text.starts_with("a: false\nb: \"1e3\"\nc:\n  - 1\n  - null\nd: \"[1, 2]\"\n"));
+    assert_eq!(written.quoted, ["b", "d", "e", "g"]);
     // Nested, the first would be an export. The second resembles one in any form.
     let json = |pairs| write_as(Writable::Json, &keys(pairs), "").expect("text fits");
     assert!(json(&[("a/ttl", "5"), ("a/value", "false")]).text.contains(r#""a/value": false"#));
@@ -123,7 +125,7 @@ fn a_list_is_one_json_value() {
     reads(Json, "{\"a\": [1.10,\n \"2\", true, {\"b\": []}]}", &list);
     reads(Yaml, "a:\n- 1.10\n- '2'\n- true\n- b: []\n", &list);
     reads(Toml, "a = [1.10, '2', true, {b = []}]\n", &list);
-    reads(Yaml, "a: [007, no, ~, !!str 1, 1 2]", &[("a", r#"["007","no",null,"1","1 2"]"#)]);
+    reads(Yaml, "a: [007, NO, ~, !!str 1, 1 2]", &[("a", r#"["007","NO",null,"1","1 2"]"#)]);
     reads(Toml, "[[a]]\nb = 0x1\n[[a]]\n", &[("a", r#"[{"b":"0x1"},{}]"#)]);
 }
 
@@ -221,6 +223,28 @@ fn malformed_files_are_rejected_with_the_cause() {
     for format in [Json, Yaml, Toml, Env, Properties, Csv] {
         rejects(format, b"a\0=\0", "UTF-16");
     }
+}
+
+#[test]
+fn a_no_break_space_is_rejected_only_around_unquoted_yaml() {
+    for (yaml, line) in [
+        ("db:\n_  host: secret\n", 2),
+        ("a: 'x_'\nc: false_\n", 2),
+        ("a_: 1\n", 1),
+        ("a: [1, _2]\n", 1),
+        ("a: x\n  y_\n\nb: 1\n", 2),
+    ] {
+        for (space, name) in [("\u{a0}", "U+00A0"), ("\u{202f}", "U+202F")] {
+            let cause = format!(
+                "line {line}: a name or value begins or ends with a no-break space ({name})"
+            );
+            rejects(Yaml, yaml.replace('_', space), &cause);
+        }
+    }
+    let yaml = "a: 5_km # _\n'_b': \"_\"\nc: |\n  _\n".replace('_', "\u{a0}");
+    reads(Yaml, &yaml, &[("a", "5\u{a0}km"), ("\u{a0}b", "\u{a0}"), ("c", "\u{a0}\n")]);
+    let why = read(Json, "{\"a\":\u{a0}1}".as_bytes()).expect_err("a space").to_string();
+    assert!(why.ends_with("column 6; replace the no-break space (U+00A0) there with a space"));
 }
 
 #[test]
@@ -442,7 +466,7 @@ proptest! {
             let Written { text, quoted } = write_as(to, &keys, "application/json").expect("text fits");
             let settings = read(from, text.as_bytes()).expect(&text);
             for it in &settings {
-                let is_json = mmapd_formats::can_be_unquoted(it.value.as_bytes());
+                let is_json = serde_json::from_str::<serde_json::Value>(&it.value).is_ok();
                 prop_assert_eq!(it.is_json, is_json && !quoted.contains(&it.key), "{}", text);
             }
             prop_assert_eq!(&keys_of(settings), &keys, "{}", text);

@@ -158,7 +158,7 @@ fn values_that_would_be_misread_are_all_named() {
         "a: no\nb: No\nc: off\nd: [Off]\ne: 1234e56\nf: [yes, {b: 0o17}]\ng: 'no'\nh: 1.0e3\n";
     rejects(Yaml, yaml, TYPED, r#""a", "b", "c", "d", "e", "f": no and off"#);
     let untyped = Options { typed: false, ..TYPED };
-    assert!(read(Yaml, yaml.as_bytes(), untyped).is_ok());
+    rejects(Yaml, yaml, untyped, r#""a", "b", "c", "d": no, off"#);
 }
 
 #[test]

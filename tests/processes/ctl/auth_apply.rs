@@ -73,6 +73,8 @@ fn auth_apply_grants_revokes_and_leaves_other_names_alone() {
         ("{\"roles\": {".into(), "invalid JSON"),
         ("[]".into(), "a JSON object"),
         (r#"{"roles": NaN}"#.into(), "no NaN"),
+        ("{\"roles\":\u{a0}{}}".into(), "column 10; replace the no-break space"),
+        ("\u{a0}{}".into(), "no-break space"),
         ("// roles\n{}".into(), "begins with a comment"),
         ("# roles\n{}".into(), "begins with a comment"),
         (r#"{"binding": {}}"#.into(), "unknown field `binding`"),

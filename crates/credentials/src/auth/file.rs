@@ -97,8 +97,15 @@ struct RawToken {
 impl FileCredentials {
     pub(super) fn parse(text: &str) -> Result<Self, AuthError> {
         let is_blank = text.parse::<toml::Table>().is_ok_and(|table| table.is_empty());
-        let raw: RawFile =
-            toml::from_str(text).map_err(|error| AuthError(without_quotes(text, &error)))?;
+        let raw: RawFile = toml::from_str(text).map_err(|error| {
+            let mut why = without_quotes(text, &error);
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.and_then(|before| text.lines().nth(before.matches('\n').count()));
+            if line.is_some_and(|line| line.contains('\u{a0}')) {
+                why += "; note the no-break space (U+00A0) on that line";
+            }
+            AuthError(why)
+        })?;
         let mut roles: BTreeMap<String, Vec<Right>> = BTreeMap::new();
         let (mut warnings, mut hazard) = (Vec::new(), None);
         for role in raw.roles {

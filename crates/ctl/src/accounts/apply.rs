@@ -272,8 +272,9 @@ impl Apply {
         if !text.trim_start().starts_with('{') {
             return Err(invalid("expected a JSON object with issuers, roles and bindings".into()));
         }
-        let invalid_json =
-            |why| invalid(format!("invalid JSON: {}", api::text::explain_json(&why)));
+        let invalid_json = |why| {
+            invalid(format!("invalid JSON: {}", api::text::explain_json(&why, text.as_bytes())))
+        };
         let Document { issuers, roles, bindings } =
             serde_json::from_str(&text).map_err(invalid_json)?;
         serde_json::from_str::<ClaimsCheck>(&text).map_err(|why| {

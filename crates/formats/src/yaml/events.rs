@@ -4,6 +4,9 @@ use granit_parser::{Event as Raw, Parser, ScalarStyle};
 
 use crate::Invalid;
 
+/// They look like spaces, but YAML reads them as letters.
+const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
+
 pub(super) enum Kind {
     Scalar {
         text: String,
@@ -32,6 +35,22 @@ fn syntax_error(line: usize, why: &str) -> Invalid {
     if why == "recursion limit exceeded" { Invalid::too_deep(line) } else { Invalid::at(line, why) }
 }
 
+/// Rejects an unquoted scalar that begins or ends with a no-break space, which its author took for
+/// indentation or padding.
+fn check_edges(text: &str, first_line: usize, last_line: usize) -> Result<(), Invalid> {
+    for (edge, line) in [(text.chars().next(), first_line), (text.chars().next_back(), last_line)] {
+        if let Some(space) = edge.filter(|it| NO_BREAK_SPACES.contains(it)) {
+            let why = format!(
+                "a name or value begins or ends with a no-break space (U+{:04X}); replace it with a \
+                 space, or add quotes to keep it",
+                u32::from(space)
+            );
+            return Err(Invalid::at(line, why));
+        }
+    }
+    Ok(())
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are not nodes")]
 pub(super) fn parse(text: &str) -> Events<'_> {
     let as_libyaml = granit_parser::options! { block_scalar_eof_without_line_feed: true };
@@ -45,6 +64,9 @@ pub(super) fn parse(text: &str) -> Events<'_> {
         let kind = match raw {
             Raw::Scalar { style: ScalarStyle::Plain { implicit, .. }, value, .. } => {
                 let text = if implicit { String::new() } else { value.into() };
+                if let Err(why) = check_edges(&text, span.start.line(), span.end.line()) {
+                    return Some(Err(why));
+                }
                 Kind::Scalar { text, is_plain: true }
             }
             Raw::Scalar { value, .. } => Kind::Scalar { text: value.into(), is_plain: false },
