@@ -257,7 +257,9 @@ fn transactions_leases_and_locks() {
     ctl.says(&["lease", "keepalive", lease]);
     assert_eq!(ctl.says(&["lease", "revoke", lease]), "1 key removed\n");
     assert_eq!(ctl.fails(&["get", "worker/1"]).0, NOT_FOUND);
-    assert_eq!(ctl.run(&["lease", "keepalive", lease]).status.code(), NOT_FOUND);
+    let renewed = ctl.run(&["lease", "keepalive", lease]);
+    assert_eq!(renewed.status.code(), NOT_FOUND);
+    assert!(text(&renewed.stderr).contains("has expired or belongs to another owner"));
     assert_eq!(ctl.fails(&["lease", "show", lease]).0, NOT_FOUND);
 
     let lock = ctl.json(&["lock", "acquire", "jobs", "--owner", "me"]);
@@ -269,7 +271,8 @@ fn transactions_leases_and_locks() {
     let (code, why) = ctl.fails(&["lock", "run", "jobs", "--wait", "1s", "--", "true"]);
     assert_eq!(code, PRECONDITION, "{why}");
     ctl.says(&["lock", "release", "jobs", &token]);
-    assert_eq!(ctl.fails(&["lock", "show", "jobs"]).0, NOT_FOUND);
+    let (code, why) = ctl.fails(&["lock", "show", "jobs"]);
+    assert!(code == NOT_FOUND && why.contains("free, or held by an etcd client"), "{why}");
     assert_eq!(ctl.fails(&["put", "jobs/last", "2", "--fence", &fence]).0, PRECONDITION);
 
     // The command has the token, its exit code is ours, and the lock is free afterwards.

@@ -14,10 +14,11 @@ use tokio::task::block_in_place;
 
 use super::key_file::{FormatArgs, Options};
 use super::plan::{self, Change, Plan};
-use super::retyping::Retyping;
+use super::retyping::{InvalidJson, Retyping};
 use super::shape::FileShape;
 use super::{Common, Failure, Output, folder, show};
-use api::document::{Kind, Value};
+use api::document::Kind;
+use api::exported::Exported;
 use client::{Cmp, Compare, Entry};
 use filter::Exclusions;
 use formats::name_keys;
@@ -159,36 +160,49 @@ impl Apply {
                 diff::unified(old, new, is_directory)
             }
         };
-        let mut invalid_json = Vec::new();
+        let (mut untyped, mut malformed) = (Vec::new(), Vec::new());
         for (key, mut wanted, current) in puts {
             let mut detail =
                 diff(&key, current.as_ref().map_or(&[], |it| &it.value), &wanted.value);
             if common.output == Output::Table && current.as_ref().is_some_and(expires) {
                 detail += "  the key will no longer expire\n";
             }
-            match &current {
-                Some(current) if !changes_type(&wanted, current) => {
-                    wanted.content_type.clone_from(&current.content_type);
+            if let Some(current) = &current
+                && !changes_type(&wanted, current)
+            {
+                wanted.content_type.clone_from(&current.content_type);
+            }
+            let Wanted { value, mut content_type } = wanted;
+            match InvalidJson::of(&value, &content_type, current.as_ref()) {
+                Some(InvalidJson::StoreAsText) => {
+                    content_type = Exported::new(Vec::new(), value.to_vec()).content_type;
                 }
-                Some(current) if common.output == Output::Table => {
-                    let [old, new] =
-                        [&current.content_type, &wanted.content_type].map(|it| type_name(it));
+                Some(InvalidJson::StoreUntyped) => {
+                    content_type.clear();
+                    untyped.push(key.clone());
+                }
+                Some(InvalidJson::Reject) => malformed.push(key.clone()),
+                None => {}
+            }
+            if let Some(current) = &current
+                && common.output == Output::Table
+            {
+                let [old, new] = [&current.content_type, &content_type].map(|it| type_name(it));
+                if old != new {
                     detail += &format!("  the type changes from {old} to {new}\n");
                 }
-                Some(_) | None => {}
-            }
-            let Wanted { value, content_type } = wanted;
-            if Kind::of(&content_type) == Kind::Json && Value::read(&value, &content_type).is_err()
-            {
-                invalid_json.push(key.clone());
             }
             let change = Change::put(plan::new_entry(key, value, content_type), current.as_ref());
             plan.steps.push(vec![change.with_detail(detail)]);
         }
-        show::warn_about(
-            invalid_json,
-            "the type is JSON, but the new value is not, so typed readers will reject it",
-        );
+        if !malformed.is_empty() {
+            return Err(Failure::other(format!(
+                "{}: the key holds a JSON object or array, but the new value is not valid JSON; nothing \
+                 was changed. Correct the value, or delete the key first",
+                name_keys(&malformed)
+            )));
+        }
+        show::warn_about(untyped, "the value is not valid JSON, so it gets no content type");
         // If the plan needs several transactions, a renamed key is never missing.
         for current in deletes {
             let detail = diff(&current.key, &current.value, &[]);

@@ -72,7 +72,10 @@ impl Lease {
                     show::table(&["LEASE", "TTL"], &leases.iter().map(row).collect::<Vec<_>>())?;
                 }
                 match leases.iter().find(|lease| lease.ttl.is_none()) {
-                    Some(over) => Err(Failure::not_found(format!("lease {} has expired", over.id))),
+                    Some(over) => Err(Failure::not_found(format!(
+                        "lease {} does not exist, has expired or belongs to another owner",
+                        over.id
+                    ))),
                     None => Ok(()),
                 }
             }
@@ -192,8 +195,9 @@ impl Lock {
             }
             Self::Show { name } => {
                 let info = client.lock_info(name.as_bytes()).await.map_err(Failure::of_read)?;
-                let info =
-                    info.ok_or_else(|| Failure::not_found(format!("lock {name:?} is not held")))?;
+                let info = info.ok_or_else(|| {
+                    Failure::not_found(format!("lock {name:?} is free, or held by an etcd client"))
+                })?;
                 show::either(common.output, &info, || {
                     let Held { token, lease, owner, .. } = &info.holder;
                     let owner = show::text(owner.as_bytes());

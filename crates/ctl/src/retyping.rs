@@ -36,6 +36,33 @@ impl Retyping {
     }
 }
 
+/// What to do with a value that would get a JSON type but is not JSON. One such key makes every typed
+/// read of its folder fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InvalidJson {
+    /// It replaces a scalar, as `auto` does `4`.
+    StoreAsText,
+    /// It replaces no valid JSON, as a file with comments does. Without a type, a later version is
+    /// read as JSON if it parses.
+    StoreUntyped,
+    /// It replaces a map or a list, so it is probably malformed.
+    Reject,
+}
+
+impl InvalidJson {
+    /// Returns `None` if `value` can have this content type.
+    pub(super) fn of(value: &[u8], content_type: &str, stored: Option<&Entry>) -> Option<Self> {
+        if Kind::of(content_type) != Kind::Json || Value::read(value, content_type).is_ok() {
+            return None;
+        }
+        Some(match stored.map(|it| Value::read(&it.value, &it.content_type)) {
+            Some(Ok(Value::Null | Value::Literal(_) | Value::Text(_))) => Self::StoreAsText,
+            Some(Ok(Value::List(_) | Value::Map(_))) => Self::Reject,
+            Some(Err(_)) | None => Self::StoreUntyped,
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

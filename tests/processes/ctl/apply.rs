@@ -75,7 +75,7 @@ fn a_prefix_follows_a_directory_and_loses_keys_only_with_prune() {
     assert_eq!(ctl.says(&["ls", "app/", "-o=raw"]), keys);
     let main = ctl.json(&["get", "app/db/main.conf"]);
     assert!(main["value"] == saved && main["content_type"] == "x/y", "{main}");
-    assert_eq!(ctl.json(&["get", "app/empty.json"])["content_type"], "application/json");
+    assert_ne!(ctl.json(&["get", "app/empty.json"])["content_type"], "application/json");
     assert_eq!(ctl.run(&["get", "app/logo"]).stdout, b"\xff\x00");
     assert_eq!(ctl.json(&["get", "app/same"])["mod_revision"], same);
 

@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 
 use serde_json::{Value as Json, json};
 
+use super::apply::write;
 use super::support::process::Cluster;
 use super::terminal::{on_terminal, terminal_command};
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, text};
@@ -46,10 +47,35 @@ fn a_file_comes_back_with_its_types() {
         store(&ctl, "import --check --format=yaml", ctl.says(&["export", "app", "--format=yaml"]));
         ctl.says(&["del", "--prefix=app/"]);
     }
-    store(&ctl, "import", file.to_string());
-    has(&store(&ctl, "apply --format=env", "debug=secret"), r#""app/debug": the type is JSON"#);
-    let (code, why) = ctl.fails(&["export", "app"]);
-    assert!(code == FAILURE && why.contains("app/debug") && !why.contains("secret"), "{why}");
+}
+
+#[test]
+fn apply_never_stores_invalid_json() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    store(&ctl, "apply --format=yaml", "hosts: [a]\nport: 1\nthreads: 2\nworkers: 4");
+    let before = exported(&ctl);
+    let rejected = feed(&ctl, "apply --format=env", "hosts=secret\nworkers=auto");
+    let why = text(&rejected.stderr);
+    assert_eq!(rejected.status.code(), FAILURE);
+    assert!(why.contains(r#""app/hosts": the key holds"#) && !why.contains("secret"), "{why}");
+    assert_eq!(exported(&ctl), before);
+
+    assert_eq!(store(&ctl, "apply --format=env", "port=2\nworkers=auto"), "");
+    let dir = tempfile::tempdir().expect("a directory");
+    let apply = ["apply", dir.path().to_str().expect("text"), "--prefix=app"];
+    write(dir.path(), "threads", "auto");
+    write(dir.path(), "ts.json", "{} // note");
+    has(&ctl.says(&apply), "the type changes from JSON to text");
+    let expected = json!({
+        "hosts": ["a"], "port": 2, "threads": "auto", "ts.json": "{} // note", "workers": "auto",
+    });
+    assert_eq!(exported(&ctl), expected);
+    write(dir.path(), "ts.json", "{}");
+    write(dir.path(), "valid.json", "{}");
+    ctl.says(&apply);
+    assert_eq!(ctl.json(&["get", "app/valid.json"])["content_type"], "application/json");
+    assert_eq!(exported(&ctl)["ts.json"], json!({}));
 }
 
 #[test]
@@ -60,7 +86,8 @@ fn apply_load_and_ls_keep_booleans_nulls_and_numbers() {
     let file =
         json!({"debug": false, "proxy": null, "db": {"port": 5432, "pin": "1234", "hosts": ["a"]}});
     for command in ["apply", "load"] {
-        let rejected = feed(&ctl, &format!("{command} --format=yaml"), "a: 1\ndebug: False\n");
+        let rejected = feed(&ctl, &format!("{command} --format=yaml"), "a: no\ndebug: False\n");
+        has(&text(&rejected.stderr), r#""a", "debug": no, off"#);
         assert_eq!(rejected.status.code(), FAILURE);
         has(&text(&rejected.stderr), "mmapctl import");
         assert_eq!(ctl.fails(&["export", "app"]).0, NOT_FOUND);
@@ -112,7 +139,7 @@ fn the_output_of_ls_changes_nothing_when_it_is_applied() {
     ctl.says(&["put", "app/g", "[1, 2]"]);
     for format in ["--format=json", "--format=yaml"] {
         let listed = ctl.run(&["ls", "app", format]);
-        has(&text(&listed.stderr), r#"warning: "app/c", "app/g": this JSON"#);
+        has(&text(&listed.stderr), r#"warning: "app/a", "app/b", "app/c", "app/g": this JSON"#);
         store(&ctl, &format!("apply --check --prune {format}"), listed.stdout);
     }
 }
