@@ -216,7 +216,7 @@ fn an_encrypted_archive_restores_and_reverts_to_a_time() {
     fs::write(it.dir.path().join("key"), PRIVATE_KEY).expect("a file");
     let output = it.restores(&["--identity=../key", "--at", &time], good);
     has(&output, &format!("--revision {good}\n"));
-    has(&output, "revocations");
+    assert!(!output.contains("accounts are unknown"), "{output}");
     has(&it.restore(&["--identity=../key", "--at=tomorrow 12:00"], 0).0, "the archive ends before");
     for outside in ["--at=1h", "--revision=999"] {
         has(&it.restore(&["--identity=../key", outside], 1).0, "does not cover");

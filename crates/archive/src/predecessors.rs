@@ -1,5 +1,5 @@
-//! Follows a restored or recovered cluster's archive back to those of its predecessors, which are
-//! beside it. Revisions increase from each cluster to the next.
+//! Follows a restored or recovered cluster's archive to those of its predecessors and successors,
+//! which are beside it. Revisions increase from each cluster to the next.
 
 use std::borrow::Cow;
 
@@ -7,10 +7,75 @@ use crate::error::Error;
 use crate::listing::Listing;
 use crate::replay::Target;
 use crate::restore::Archive;
+use crate::source::Source;
 use archiver::Fault;
 use archiver::layout::{Manifest, Predecessor};
+use archiver::lineage::{Summary, successors};
+use raft::types::ClusterId;
 
-impl Archive<'_> {
+/// The archives of the clusters that have taken a cluster's place.
+#[derive(Debug, Default)]
+pub(crate) struct Successors<'a> {
+    /// Oldest first.
+    pub(crate) archives: Vec<Archive<'a>>,
+    /// Why there may be more.
+    pub(crate) unreadable: Option<Fault>,
+}
+
+impl<'a> Archive<'a> {
+    /// A copy that was restored while this cluster kept running is no successor. Only an outage is an
+    /// error, because the credentials may reach only this archive.
+    pub(crate) fn successors(&self) -> Result<Successors<'a>, Fault> {
+        let mut found = Successors::default();
+        if self.cluster().parse::<ClusterId>().is_err() {
+            return Ok(found);
+        }
+        let mut skip = |fault| match fault {
+            Fault::Unavailable(_) | Fault::Interrupted => Err(fault),
+            Fault::Config(_) | Fault::Denied(_) | Fault::Missing(_) | Fault::Corrupt { .. } => {
+                found.unreadable = Some(fault);
+                Ok(())
+            }
+        };
+        let mut parent = self.source.clone();
+        parent.bucket = parent.bucket.parent();
+        let sources = parent.archives().or_else(|fault| skip(fault).map(|()| Vec::new()))?;
+        let mut later = Vec::new();
+        for source in sources.into_iter().filter(|it| it.bucket.name() != self.cluster()) {
+            match self.later_archive(source) {
+                Ok(archive) => later.extend(archive),
+                Err(fault) => skip(fault)?,
+            }
+        }
+        if later.is_empty() {
+            return Ok(found);
+        }
+        let inventory = self.source.without_warnings(|| self.inventory())?;
+        let own = Summary::of(self.cluster(), &inventory).unwrap_or_default();
+        for (archive, summary) in later {
+            let has_taken_over = summary.replaces(&own.cluster) || summary.supersedes(&own);
+            if has_taken_over && !successors(&[own.clone(), summary], &own.cluster).is_empty() {
+                found.archives.push(archive);
+            }
+        }
+        found.archives.sort_by_key(Self::first_entry);
+        Ok(found)
+    }
+
+    /// The archive at `source`, if it has a full backup and begins after this one.
+    fn later_archive(&self, source: Source<'a>) -> Result<Option<(Self, Summary)>, Fault> {
+        let listing = Listing::new(source.list()?);
+        let archive = Self { source, listing, identities: self.identities.clone() };
+        if !(self.first_entry()..u64::MAX).contains(&archive.first_entry()) {
+            return Ok(None);
+        }
+        let inventory = archive.source.without_warnings(|| archive.inventory())?;
+        if inventory.fulls.is_empty() {
+            return Err(Fault::corrupt(archive.url(), "no manifest can be read"));
+        }
+        Ok(Summary::of(archive.cluster(), &inventory).map(|summary| (archive, summary)))
+    }
+
     /// The archive that has `target`: this one, or a predecessor's.
     pub fn at(&self, target: Target) -> Result<Cow<'_, Self>, Error> {
         Ok(self.predecessor_at(target)?.map_or(Cow::Borrowed(self), Cow::Owned))

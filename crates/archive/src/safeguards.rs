@@ -2,6 +2,7 @@
 
 use crate::destination::absolute_url;
 use crate::error::Error;
+use crate::predecessors::Successors;
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use archiver::{Fault, Record};
@@ -46,12 +47,21 @@ impl Archive<'_> {
             self.add_predecessors_accounts(&mut later, target, draft)?;
             self.add_accounts(&mut later, draft)?;
         }
+        let Successors { archives, unreadable } = self.successors()?;
+        for successor in &archives {
+            successor.add_accounts(&mut later, draft)?;
+        }
+        let has_later_accounts = is_earlier || !archives.is_empty();
+        if has_later_accounts && let Some(fault) = unreadable {
+            self.warn(format!("cannot look for a successor that has revoked access: {fault}"));
+            later.add(None, 0)?;
+        }
         let point = source.restore(draft, target)?.point;
         let view = draft.view()?;
         draft.backups.record = inherited_recipients(&view)?;
         draft.details.archived = Some(source.last_entry());
         draft.details.archive_url = Some(absolute_url(source.url()));
-        if is_earlier {
+        if has_later_accounts {
             withdraw_access(draft, &view, &later)?;
         }
         Ok(point)

@@ -293,7 +293,9 @@ impl Token {
                     before.into_iter().find(|it| it.name == name).and_then(|it| it.expires_at);
                 let token = client.extend_token(&name, ttl).await?;
                 // The server writes times in UTC, so they sort as text.
-                if let Some(before) = before.filter(|it| Some(it) > token.expires_at.as_ref()) {
+                if let (Some(before), Some(after)) = (before, &token.expires_at)
+                    && before > *after
+                {
                     let before = cell(&before);
                     show::aside(&format!(
                         "warning: this shortens the token, which was valid until {before}"

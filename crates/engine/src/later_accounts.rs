@@ -50,7 +50,7 @@ impl LaterAccounts {
         for later in &self.accounts {
             narrowed.narrow_to(later);
         }
-        let mut lines = earlier.describe_withdrawal(&narrowed, now_ms);
+        let mut lines = earlier.describe_withdrawal(&narrowed, &self.accounts, now_ms);
         if let Some(newest) = self.accounts.last() {
             lines.extend(narrowed.describe_lost_extensions(newest, now_ms));
         }

@@ -62,10 +62,42 @@ fn an_earlier_point_revives_no_access() {
     }
     finding(&site, "mmapctl", "restored");
     assert_eq!(findings(&site, "mmapctl", "access-restored"), []);
-    site.ok("mmapctl token extend 'old intern'");
+    assert!(!site.ok("mmapctl token extend 'old intern' 2>&1").contains("shortens"));
     assert_eq!(can_write(), [true, false, false, false]);
     archive(&site, "encrypted");
     site.fails("mmapctl backups verify", "--identity");
+}
+
+#[test]
+fn a_restore_of_a_replaced_cluster_withdraws_what_its_successor_revoked() {
+    let mut site = Site::new().bootstrap(1, "");
+    enable_backups(&site, "");
+    site.ok("mmapctl token create leaked --role root");
+    let good = archive(&site, "good");
+    archive(&site, "later");
+    let old = site.ok("mmapctl cluster id");
+    kill_all(&mut site);
+    site.start(0, "recover --majority-is-lost");
+    site.ok("mmapctl backups now; mmapctl token revoke leaked");
+    archive(&site, "successor");
+    let new = site.ok("mmapctl cluster id");
+    kill_all(&mut site);
+
+    let restore = |site: &Site, options: &str| {
+        site.ok(&format!(
+            "rm -rf copy; mmapd restore --from archive/{old} --dir copy {options} 2>&1"
+        ))
+    };
+    let earlier = format!("--revision {good}");
+    for options in ["", &earlier] {
+        let text = restore(&site, options);
+        assert_has(&text, &[r#"token "leaked" is expired"#]);
+        assert!(!text.contains("unknown"), "{text}");
+    }
+    for lost in ["parts", "full"] {
+        site.ok(&format!("for file in archive/{new}/{lost}/*; do : >$file; done"));
+        assert_has(&restore(&site, &earlier), &["accounts are unknown"]);
+    }
 }
 
 #[test]

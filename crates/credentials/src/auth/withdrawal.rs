@@ -3,7 +3,8 @@
 //!
 //! | later | result |
 //! |---|---|
-//! | a token's secret was revoked or replaced | it expires when it did later, and `token extend` can undo that |
+//! | a token was revoked or shortened | it expires when it did later, and `token extend` can undo that |
+//! | a token's secret was replaced | the earlier secret expires when it did later, and the newer one is lost |
 //! | a user, role, issuer or binding was deleted | it is deleted |
 //! | a password was changed | the user has none |
 //! | a role, a permission or an issuer's key was removed | it is removed |
@@ -63,17 +64,28 @@ impl Accounts {
         }
     }
 
-    /// Describes for an operator how `narrowed` differs from these accounts.
+    /// Describes for an operator how `narrowed` differs from these accounts. `later` has the accounts
+    /// to which they were narrowed, the newest last.
     #[must_use]
-    pub fn describe_withdrawal(&self, narrowed: &Self, now_ms: u64) -> Vec<String> {
+    pub fn describe_withdrawal(&self, narrowed: &Self, later: &[Self], now_ms: u64) -> Vec<String> {
         let mut lines = Vec::new();
         let mut add = |kind: Kind, name: &str, predicate: Option<String>| {
             lines.extend(predicate.map(|it| format!("{} {it}", kind.describe(name))));
         };
         let deleted = || Some("stays deleted".to_owned());
-        for (name, token) in self.tokens.iter().filter(|(_, it)| now_ms < it.end_ms()) {
+        for (name, token) in &self.tokens {
             let after = &narrowed.tokens[name];
-            add(Kind::Token, name, describe_secrets(name, token, after, now_ms));
+            let mut versions = later.iter().filter_map(|it| it.tokens.get(name));
+            let is_rotated = !token.is_certificate && versions.any(|it| it.sha256 != token.sha256);
+            let newest = later.last().and_then(|it| it.tokens.get(name));
+            let is_valid = |it: &Account| now_ms < it.end_ms();
+            if is_rotated && (is_valid(token) || newest.is_some_and(is_valid)) {
+                add(Kind::Token, name, Some(describe_rotation(name, after, now_ms)));
+            } else if is_valid(token) {
+                add(Kind::Token, name, describe_secrets(name, token, after, now_ms));
+            } else {
+                continue;
+            }
             add(Kind::Token, name, describe_grants(token, after));
         }
         for (name, user) in &self.users {
@@ -239,16 +251,26 @@ impl Binding {
     }
 }
 
+/// The remedy is never an extension, because the earlier secret may have been replaced after a leak.
+fn describe_rotation(name: &str, after: &Account, now_ms: u64) -> String {
+    let earlier = if now_ms < after.end_ms() { "ends with the overlap" } else { "is expired" };
+    let command = command("token rotate", name);
+    format!(
+        "loses its newer secret, whose clients get 401, and its earlier secret {earlier}; run \
+         `{command}`, and give the clients the new secret"
+    )
+}
+
 fn describe_secrets(name: &str, token: &Account, after: &Account, now_ms: u64) -> Option<String> {
     if now_ms >= after.end_ms() {
-        let cause = "is expired, because it was revoked, rotated or shortened";
+        let cause = "is expired, because it was revoked or shortened";
         if token.is_certificate {
             return Some(cause.into());
         }
         let command = command("token extend", name);
         Some(format!("{cause}; if that was a mistake, run `{command}`"))
     } else if token.expires_ms != after.expires_ms {
-        Some("expires earlier, because it was rotated or shortened".into())
+        Some("expires earlier, because it was shortened".into())
     } else if token.overlap_end(now_ms) != after.overlap_end(now_ms) {
         Some("stops accepting its previous secrets earlier".into())
     } else {
@@ -326,7 +348,7 @@ mod tests {
         let mut narrowed = earlier.clone();
         narrowed.narrow_to(&later);
         narrowed.validate().unwrap();
-        let lines = earlier.describe_withdrawal(&narrowed, NOW_MS);
+        let lines = earlier.describe_withdrawal(&narrowed, &[later], NOW_MS);
         (narrowed, lines.join("\n"))
     }
 
@@ -361,9 +383,14 @@ mod tests {
         let mut earlier = example();
         earlier.tokens.get_mut("admin").unwrap().rotate(None, 9000, NOW_MS).unwrap();
         for (overlap_ms, end_ms, previous) in [(0, WITHDRAWN_MS, None), (50, 1050, Some(1050))] {
-            let (narrowed, _) = undo(&earlier, |later| {
+            let (narrowed, text) = undo(&earlier, |later| {
                 later.tokens.get_mut("admin").unwrap().rotate(None, overlap_ms, NOW_MS).unwrap();
             });
+            assert!(
+                text.contains("401") && text.contains("`mmapctl token rotate admin`"),
+                "{text}"
+            );
+            assert!(!text.contains("extend"), "{text}");
             let token = &narrowed.tokens["admin"];
             assert_eq!(token.sha256, earlier.tokens["admin"].sha256);
             assert_eq!((token.end_ms(), token.overlap_end(0)), (end_ms, previous));
