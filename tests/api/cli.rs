@@ -321,6 +321,42 @@ fn first_entry(dir: &Path) -> u64 {
     json(first)["index"].as_u64().unwrap()
 }
 
+#[test]
+fn an_import_begins_above_every_revision_that_its_input_names() {
+    const AHEAD: u64 = 8_000_000_000_000_000;
+    let key = |name: &str| format!(r#"{{"type":"key","key":"{name}","value":"1""#);
+    let (a, b) = (key("a"), key("b"));
+    let kvs = r#""kvs":[{"key":"YQ==","value":"MQ=="},{"key":"Yg==","value":"MQ=="}]"#;
+    // The flag says whether the revision is named before the key `b`.
+    for (input, is_before) in [
+        (format!(r#"{{"header":{{"cluster_id":1,"revision":{AHEAD}}},{kvs}}}"#), true),
+        (format!(r#"{{{kvs},"header":{{"cluster_id":"1","revision":"{AHEAD}"}}}}"#), false),
+        (format!("{a}}}\n{b},\"mod_revision\":{AHEAD}}}\n"), true),
+        (format!("{a}}}\n{b}}}\n{{\"end\":true,\"count\":2,\"revision\":{AHEAD}}}\n"), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("keys"), &input).unwrap();
+        expect(&output(dir.path(), &["import", "keys"], &[]), 0, &[], &["imported 2 keys"]);
+        expect(&look(dir.path(), &["check"]), 0, &["Clean", "2 keys"], &[]);
+        let first = first_entry(dir.path());
+        assert!(first > AHEAD, "{input}");
+        let dump = look(dir.path(), &["dump", "--db-only", "--prefix", "b"]).stdout;
+        let b = json(dump.split(|byte| *byte == b'\n').nth(1).unwrap());
+        assert_eq!(b["mod_revision"].as_u64() > Some(AHEAD), is_before, "{input}");
+
+        let next = tempfile::tempdir().unwrap();
+        std::fs::write(next.path().join("keys"), look(dir.path(), &["dump"]).stdout).unwrap();
+        expect(&output(next.path(), &["import", "keys"], &[]), 0, &[], &["imported 2 keys"]);
+        assert!(first_entry(next.path()) > first + 1000, "{input}");
+        assert!(Running::start(dir.path(), &[]).get("/v1/keys/a").ends_with("\r\n\r\n1"));
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let input = format!(r#"{{"header":{{"cluster_id":1,"revision":{}}},{kvs}}}"#, u64::MAX);
+    std::fs::write(dir.path().join("keys"), input).unwrap();
+    expect(&output(dir.path(), &["import", "keys"], &[]), 65, &[], &["too high"]);
+}
+
 pub(crate) fn json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).unwrap()
 }

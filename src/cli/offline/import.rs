@@ -75,7 +75,11 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Exit, Fatal> {
     progress.finish_and_clear();
     let outcome = outcome.map_err(|problem| match problem {
         Problem::Content(why) => {
-            let message = format!("{name}: {why}; nothing was imported");
+            let mut message = format!("{name}: {why}; nothing was imported");
+            if api::exported::suggests_settings(&why) {
+                message += ". To write a configuration file or the output of `mmapctl ls --format`, \
+                            start the node and use `mmapctl load`";
+            }
             Fatal { exit: Exit::Corrupt, message }
         }
         Problem::Read(error) => unreadable(error),
@@ -169,17 +173,10 @@ struct Others {
 /// Creates a complete store or none.
 fn build(
     config: &Config,
-    fill: impl FnOnce(&mut Importer) -> Result<(), Problem>,
+    fill: impl FnOnce(Importer) -> Result<Importer, Problem>,
 ) -> Result<replica::node::offline::import::Imported, Problem> {
-    let mut importer = Importer::begin(config)?;
-    let filled = fill(&mut importer);
-    let done = match filled {
-        Ok(()) => importer.finish().map_err(|error| Problem::Import(error.into())),
-        Err(problem) => {
-            drop(importer);
-            Err(problem)
-        }
-    };
+    let done = fill(Importer::begin(config)?)
+        .and_then(|importer| importer.finish().map_err(|error| Problem::Import(error.into())));
     let (dir, file) = leftovers(config);
     // What is left of the directory is not part of a store. The next import would remove it too.
     let _ = fs::remove_dir_all(dir);
@@ -194,11 +191,12 @@ fn build(
 
 fn fill(
     mut input: impl Read,
-    importer: &mut Importer,
+    importer: Importer,
     args: &ImportArgs,
     others: &mut Others,
-) -> Result<(), Problem> {
-    let (read, leased) = importer.read(&mut input, args.shape.preferred(), args.leased)?;
+) -> Result<Importer, Problem> {
+    let (importer, read, leased) =
+        importer.read(&mut input, args.shape.preferred(), args.leased)?;
     others.leased = leased;
     others.flagged = read.flagged;
     others.guessed = read.guessed;
@@ -212,7 +210,7 @@ fn fill(
         _ if read.keys == others.leased => {
             "a lease or session held all of its keys; --leased includes them".into()
         }
-        _ => return Ok(()),
+        _ => return Ok(importer),
     };
     Err(Problem::Content(why))
 }

@@ -5,8 +5,9 @@
 //! configured ones, and renamed when everything is durable: the database first and `hard.state`
 //! last. A node that starts in between finds files that do not belong together, and rejects them.
 //!
-//! As after a restore, the log begins at the current number of microseconds since 1970. A client that
-//! resumes with a revision of an earlier store is therefore told that it is compacted.
+//! As after a restore, the log begins at the current number of microseconds since 1970. If the input
+//! names a revision that is not below that, the log begins again [`DEFAULT_BUMP`] after that revision. A
+//! client that resumes with a revision of an earlier store is therefore told that it is compacted.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -15,14 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::restore::DEFAULT_BUMP;
 use crate::node::clock::{Clock, wall_ms};
 use crate::node::options::{core_options, lock, open_options, peek};
 use crate::node::random::random_u64;
-use api::exported::{ReadError, Refusal, Shape, Summary, read_exported};
+use api::exported::{ReadError, Refusal, Shape, Summary, read_with_revisions};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::{Actions, Answer, Core, Event, OpenOptions};
 use raft::types::{Index, LogId, Term};
 use settings::Config;
+use state::backup::drop_history;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, RULES, TTL_MAX_MS};
 use store::{Db, Disk, StoreError};
 
@@ -32,6 +35,8 @@ const BATCH: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 /// A generous bound on ticks for conditions that normally need only a few.
 const TICKS_MAX: u64 = 1_000_000;
+/// Leaves room for later revisions, which are signed in etcd's API.
+const REVISION_MAX: u64 = 1 << 62;
 
 #[derive(Debug)]
 pub struct Importer {
@@ -39,8 +44,10 @@ pub struct Importer {
     actions: Actions<()>,
     clock: Clock,
     dir: DataDir,
-    quota: u64,
-    value_max: u64,
+    config: Config,
+    options: OpenOptions,
+    /// The revision after which the log begins.
+    base: u64,
     batch: Vec<((), Bytes)>,
     batch_bytes: usize,
     repeated: u64,
@@ -100,18 +107,28 @@ pub(super) fn check_empty(dir: &DataDir) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Creates an empty database and log whose revisions begin above those of any earlier store.
-fn create_files(disk: &Arc<dyn Disk>, options: &OpenOptions) -> Result<(), StoreError> {
+fn create_database(disk: &Arc<dyn Disk>, options: &OpenOptions) -> Result<(), StoreError> {
     let mut db = Db::open(disk.clone(), options.db.clone(), options.fresh)?;
     db.promise(RULES)?;
     let mut txn = db.begin();
     txn.state_mut().rules = RULES;
     txn.commit()?;
+    checkpoint(&mut db)
+}
+
+/// Creates a log that begins after the revision `base`, and makes the database continue from there.
+fn create_log(disk: &Arc<dyn Disk>, options: &OpenOptions, base: u64) -> Result<(), StoreError> {
+    let mut db = Db::take_over(disk.clone(), options.db.clone(), options.fresh)?;
+    drop_history(&mut db)?;
     checkpoint(&mut db)?;
+    let term = Term(db.state().applied.term.0 + 1);
     drop(db);
+    for name in disk.list(&options.log.dir)? {
+        disk.remove(&options.log.dir.join(name))?;
+    }
     let beginning = Beginning {
         identity: options.fresh,
-        base: LogId { term: Term(1), index: Index(wall_ms().saturating_mul(1000)) },
+        base: LogId { term, index: Index(base) },
         chain: random_u64(),
         // As in any new store, the settings of the first start name the member.
         membership: Vec::new(),
@@ -132,15 +149,26 @@ impl Importer {
         let mut options = open_options(config, dir.place()?);
         options.db.path = files.db;
         options.log.dir = files.log;
-        create_files(dir.disk(), &options)?;
-        let (parts, _) = engine::open(dir.disk().clone(), options)?;
+        create_database(dir.disk(), &options)?;
+        Ok(Self::start(dir, config.clone(), options, wall_ms().saturating_mul(1000))?)
+    }
+
+    fn start(
+        dir: DataDir,
+        config: Config,
+        options: OpenOptions,
+        base: u64,
+    ) -> Result<Self, StoreError> {
+        create_log(dir.disk(), &options, base)?;
+        let (parts, _) = engine::open(dir.disk().clone(), options.clone())?;
         let mut importer = Self {
-            core: Core::new(parts, core_options(config)),
+            core: Core::new(parts, core_options(&config)),
             actions: Actions::default(),
             clock: Clock::new(),
             dir,
-            quota: config.storage.quota,
-            value_max: config.limits.value,
+            config,
+            options,
+            base,
             batch: Vec::new(),
             batch_bytes: 0,
             repeated: 0,
@@ -149,29 +177,51 @@ impl Importer {
         Ok(importer)
     }
 
+    /// Continues above a `revision` that the input names, and above what its store may have written
+    /// after the export. The keys that were already put keep their revisions.
+    fn skip_past(mut self, revision: u64) -> Result<Self, ImportError> {
+        if revision < self.base {
+            return Ok(self);
+        }
+        if revision > REVISION_MAX {
+            let why = format!("the revision {revision} is too high to continue from");
+            return Err(ImportError::Limit(why));
+        }
+        self.stop()?;
+        let base = revision.max(self.core.db().state().applied.index.0) + DEFAULT_BUMP;
+        let Self { core, dir, config, options, repeated, .. } = self;
+        drop(core);
+        Ok(Self { repeated, ..Self::start(dir, config, options, base)? })
+    }
+
     /// Puts the keys of an export. Also returns the number of leased keys that were skipped.
     ///
     /// Not generic, so that the parser is compiled with this crate's optimisation.
     pub fn read(
-        &mut self,
+        self,
         input: &mut dyn Read,
         prefer: Option<Shape>,
         includes_leased: bool,
-    ) -> Result<(Summary, u64), ReadError<ImportError>> {
+    ) -> Result<(Self, Summary, u64), ReadError<ImportError>> {
         let mut skipped = 0;
-        let summary = read_exported(input, prefer, &mut |key| {
+        // Empty only after an error, which ends the reading.
+        let mut slot = Some(self);
+        let summary = read_with_revisions(input, prefer, &mut |key, revision| {
             if key.leased && !includes_leased {
                 skipped += 1;
                 return Ok(());
             }
-            self.put(&key.key, &key.value, &key.content_type, key.ttl).map_err(
-                |error| match error {
-                    ImportError::Limit(why) => Refusal::Unfit(why),
-                    ImportError::NotEmpty(_) | ImportError::Store(_) => Refusal::Failed(error),
-                },
-            )
+            let importer = slot.take().expect("no error so far").skip_past(revision);
+            let put = importer.and_then(|importer| {
+                slot.insert(importer).put(&key.key, &key.value, &key.content_type, key.ttl)
+            });
+            put.map_err(|error| match error {
+                ImportError::Limit(why) => Refusal::Unfit(why),
+                ImportError::NotEmpty(_) | ImportError::Store(_) => Refusal::Failed(error),
+            })
         })?;
-        Ok((summary, skipped))
+        let importer = slot.expect("no error so far").skip_past(summary.revision);
+        Ok((importer.map_err(ReadError::Failed)?, summary, skipped))
     }
 
     /// Stores a key that expires after `ttl`, if there is one. A later value for the same key
@@ -192,12 +242,12 @@ impl Importer {
                 "a key has {len} bytes, and 1 to {KEY_MAX} are allowed"
             )));
         }
-        if value.len() as u64 > self.value_max {
+        if value.len() as u64 > self.config.limits.value {
             return Err(ImportError::Limit(format!(
                 "the value of key \"{}\" has {} bytes, and limits.value allows {}",
                 key.escape_ascii(),
                 value.len(),
-                self.value_max
+                self.config.limits.value
             )));
         }
         let command = Command::Put {
@@ -240,8 +290,9 @@ impl Importer {
         let versions: Vec<u64> = versions.collect();
         assert_eq!(versions.len(), proposed, "a node alone carries out what it is asked");
         self.repeated += versions.iter().filter(|version| **version == 2).count() as u64;
-        if self.core.db().live_bytes() > self.quota {
-            return Err(StoreError::Full { limit: self.quota });
+        let limit = self.config.storage.quota;
+        if self.core.db().live_bytes() > limit {
+            return Err(StoreError::Full { limit });
         }
         Ok(())
     }
@@ -277,11 +328,16 @@ impl Importer {
         unreachable!("a node alone leads and makes checkpoints as time goes by")
     }
 
-    /// Makes everything durable and renames the files to their final names.
-    pub fn finish(mut self) -> Result<Imported, StoreError> {
+    /// Makes everything durable.
+    fn stop(&mut self) -> Result<(), StoreError> {
         self.flush()?;
         self.tick_until(|core| core.is_idle() && core.db().dirty_bytes() == 0)?;
-        self.core.stop()?;
+        self.core.stop()
+    }
+
+    /// Makes everything durable and renames the files to their final names.
+    pub fn finish(mut self) -> Result<Imported, StoreError> {
+        self.stop()?;
         let db = self.core.db();
         let imported = Imported {
             keys: state::keys(&db.published().snapshot()),
