@@ -282,11 +282,17 @@ with_clients() {
 run_client_tests() (
     cd "$1"
     # Further arguments name the tests to leave out.
-    local name left_out='' selected=test
+    local name selected=test
     for name in "${@:2}"; do
-        if [[ $name == test_* ]]; then selected+=" and not $name"; else left_out+="(?!$name\$)"; fi
+        if [[ $name == test_* ]]; then
+            selected+=" and not $name"
+        else
+            # Node.js 20 cannot skip a test by its name, so this replaces the call that declares it.
+            grep -qF "(\"$name\"," ./*.test.js || fail "there is no test \"$name\""
+            NAME=$name perl -pi -e 's/\w+(?=\("\Q$ENV{NAME}\E",)/(() => {})/' ./*.test.js
+        fi
     done
-    with_clients node --test --test-reporter=spec "--test-name-pattern=^$left_out" ./*.test.js
+    with_clients node --test --test-reporter=spec ./*.test.js
     with_clients pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
 )
 
