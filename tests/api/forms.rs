@@ -317,6 +317,24 @@ fn imports_are_read_in_all_forms_of_text() {
 }
 
 #[test]
+fn errors_of_imports_and_tokens_files_name_the_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for (text, remedy) in [
+        ("{\"debug\": false}", "use `mmapctl load`"),
+        ("{\"db\": {\"host\": \"a\"}}", "use `mmapctl load`"),
+        ("debug: false", "use `mmapctl load`"),
+        ("{\"a\":\u{a0}\"b\"}", "with a space; nothing was imported\n"),
+    ] {
+        fs::write(dir.join("keys"), text).unwrap();
+        expect(&output(dir, &["import", "keys"], &[]), 65, &[], &[remedy]);
+    }
+    fs::write(dir.join("tokens.toml"), "\nanonymous\u{a0}= []\n").unwrap();
+    let checked = output(dir, &["--check-config"], &[("MMAPD_AUTH__TOKENS", "tokens.toml")]);
+    expect(&checked, 78, &[], &["line 2: ", "no-break space"]);
+}
+
+#[test]
 fn a_time_to_live_in_an_import_may_be_a_number_of_seconds() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
