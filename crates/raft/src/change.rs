@@ -187,19 +187,12 @@ impl Raft {
     /// Steps down because this node was removed (thesis 4.2.2).
     fn leave(&mut self, out: &mut Effects) {
         let last = self.last().index;
-        let Role::Leader(leader) = &self.role else { return };
-        let voters = &self.members.current().voters;
-        let successor = leader.progress.iter().find(|(id, progress)| {
-            voters.contains(id)
-                && progress.matched == last
-                && progress.silent_ticks < self.config.election_ticks
-        });
-        let successor = successor.map(|(id, _)| *id);
+        let target = self.most_caught_up_among(|_, progress| progress.matched == last);
         for to in self.others() {
             self.send_heartbeat(to);
         }
-        if let Some(successor) = successor {
-            self.send(successor, Message::TimeoutNow);
+        if let Some(target) = target {
+            self.send(target, Message::TimeoutNow);
         }
         self.become_follower(self.hard.term, None, out);
     }

@@ -26,8 +26,6 @@
 //! heartbeat after an exit. Each campaign doubles it, because votes may take longer, and the next
 //! leader restores it.
 
-use std::cmp::Reverse;
-
 use super::message::Effects;
 use super::progress::Progress;
 use super::types::NodeId;
@@ -92,20 +90,20 @@ impl Raft {
         }
     }
 
-    /// The best transfer target: the voter with the longest log among those that responded within
-    /// an election timeout. Among equals it is the nearest. A new leader knows no logs yet, and prefers
-    /// those that took part in its election.
+    /// The best transfer target by [`Progress::rank`], among the voters that responded within an election timeout.
     #[must_use]
     pub fn most_caught_up(&self) -> Option<NodeId> {
-        self.most_caught_up_among(|_| true)
+        self.most_caught_up_among(|_, _| true)
     }
 
     /// The same among the voters that `is_eligible` accepts.
-    #[must_use]
-    pub fn most_caught_up_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(super) fn most_caught_up_among(
+        &self,
+        is_eligible: impl Fn(NodeId, &Progress) -> bool,
+    ) -> Option<NodeId> {
         self.heard_voters()
-            .filter(|(id, _)| is_eligible(*id))
-            .max_by_key(|(id, it)| (it.matched, it.has_responded, Reverse(it.distance), *id))
+            .filter(|(id, progress)| is_eligible(*id, progress))
+            .max_by_key(|(_, progress)| progress.rank())
             .map(|(id, _)| id)
     }
 
@@ -118,8 +116,17 @@ impl Raft {
         }
     }
 
+    /// Tells a leader whether a follower could take over. Until then, it assumes so.
+    pub fn set_fit(&mut self, follower: NodeId, is_fit: bool) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.progress.get_mut(&follower)
+        {
+            progress.is_fit = is_fit;
+        }
+    }
+
     /// The other voters that have responded within an election timeout.
-    pub(super) fn heard_voters(&self) -> impl Iterator<Item = (NodeId, &Progress)> {
+    fn heard_voters(&self) -> impl Iterator<Item = (NodeId, &Progress)> {
         let voters = &self.members.current().voters;
         self.progress().filter(|(id, _)| voters.contains(id) && self.is_heard(*id))
     }

@@ -58,6 +58,8 @@ pub struct Progress {
     pub(super) sent_commit: Index,
     /// See [`crate::Raft::set_distance`].
     pub(super) distance: u64,
+    /// See [`crate::Raft::set_fit`].
+    pub(super) is_fit: bool,
 }
 
 impl Progress {
@@ -75,7 +77,15 @@ impl Progress {
             read_seq: 0,
             sent_commit: Index(0),
             distance: 0,
+            is_fit: true,
         }
+    }
+
+    /// Orders the targets of a transfer: a fit one, then the longest log, then the nearest. A new leader knows
+    /// no logs yet, and prefers the voters that took part in its election.
+    #[must_use]
+    pub fn rank(&self) -> impl Ord + use<> {
+        (self.is_fit, self.matched, self.has_responded, std::cmp::Reverse(self.distance))
     }
 
     /// Whether the follower was sent this commit index, capped at its match index.

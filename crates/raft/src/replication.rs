@@ -34,7 +34,7 @@ pub(super) struct Leader {
     pub(super) lease: Lease,
     pub(super) transfer: Option<Transfer>,
     /// Voters that did not take over leadership in time.
-    pub(super) unfit_heirs: BTreeSet<NodeId>,
+    pub(super) failed_targets: BTreeSet<NodeId>,
     /// Removed nodes that have not been notified yet. They are still in `progress`.
     pub(super) leaving: BTreeMap<NodeId, Leaving>,
     /// Ticks for which the next promotion has waited for evidence.
@@ -102,7 +102,7 @@ impl Raft {
             rounds: Rounds::default(),
             lease: Lease::default(),
             transfer: None,
-            unfit_heirs: BTreeSet::new(),
+            failed_targets: BTreeSet::new(),
             leaving: BTreeMap::new(),
             promotion_ticks: 0,
             heartbeat_elapsed: 0,

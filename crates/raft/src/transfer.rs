@@ -4,7 +4,7 @@
 //! campaign at once. If no new leader appears within an election timeout, the old one accepts
 //! proposals again.
 //!
-//! A leader that cannot send the rest of its log resigns instead. Its successor has only a part of
+//! A leader that cannot send the rest of its log resigns instead. Its target has only a part of
 //! that log, so it needs the votes of a quorum without the old leader.
 
 use super::message::{Effects, Message};
@@ -62,7 +62,7 @@ impl Raft {
         let Some(transfer) = &mut leader.transfer else { return };
         transfer.elapsed += 1;
         if transfer.elapsed >= self.config.election_ticks {
-            leader.unfit_heirs.insert(transfer.to);
+            leader.failed_targets.insert(transfer.to);
             leader.transfer = None;
         }
     }
@@ -74,15 +74,12 @@ impl Raft {
             return;
         }
         let Role::Leader(leader) = &self.role else { return };
-        let heir = self.heard_voters().min_by_key(|(id, progress)| {
-            (leader.unfit_heirs.contains(id), std::cmp::Reverse(progress.matched))
-        });
-        let Some((to, _)) = heir else { return };
-        let all_tried = leader.unfit_heirs.contains(&to);
+        let untried = self.most_caught_up_among(|id, _| !leader.failed_targets.contains(&id));
+        let Some(to) = untried.or_else(|| self.most_caught_up()) else { return };
         if let Role::Leader(leader) = &mut self.role
-            && all_tried
+            && untried.is_none()
         {
-            leader.unfit_heirs.clear();
+            leader.failed_targets.clear();
         }
         self.transfer(to, out);
     }

@@ -451,42 +451,120 @@ enum Wait {
 }
 
 enum Happening {
-    Tick { node: usize, lifetime: u64 },
-    Deliver { node: usize, bytes: Vec<u8>, origin: Option<copies::Origin> },
+    Tick {
+        node: usize,
+        lifetime: u64,
+    },
+    Deliver {
+        node: usize,
+        bytes: Vec<u8>,
+        origin: Option<copies::Origin>,
+    },
     Copy(copies::CopyEvent),
-    Sync { node: usize, lifetime: u64, job: SyncJob },
-    Checkpoint { node: usize, lifetime: u64, job: CheckpointJob },
-    Compaction { node: usize, lifetime: u64, job: DefragJob },
-    Pages { node: usize, lifetime: u64, job: engine::PageJob },
-    Spare { node: usize, lifetime: u64, job: SpareJob },
-    Snapshot { node: usize, from: usize, from_life: u64, transfer: SnapshotTransfer },
-    SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },
-    Call { node: usize, event: requests::CallEvent },
+    Sync {
+        node: usize,
+        lifetime: u64,
+        job: SyncJob,
+    },
+    Checkpoint {
+        node: usize,
+        lifetime: u64,
+        job: CheckpointJob,
+    },
+    Compaction {
+        node: usize,
+        lifetime: u64,
+        job: DefragJob,
+    },
+    Pages {
+        node: usize,
+        lifetime: u64,
+        job: engine::PageJob,
+    },
+    Spare {
+        node: usize,
+        lifetime: u64,
+        job: SpareJob,
+    },
+    Snapshot {
+        node: usize,
+        from: usize,
+        from_life: u64,
+        transfer: SnapshotTransfer,
+    },
+    SnapshotSent {
+        node: usize,
+        lifetime: u64,
+        to: NodeId,
+        installed: Option<LogId>,
+    },
+    Call {
+        node: usize,
+        event: requests::CallEvent,
+    },
     ReplaceToken,
-    UseToken { token: u64 },
-    Client { client: usize },
+    UseToken {
+        token: u64,
+    },
+    Client {
+        client: usize,
+    },
     Command,
-    Keep { keeper: usize },
-    Timeout { client: usize, attempt: u64 },
-    Again { client: usize, attempt: u64 },
-    Restart { node: usize, lifetime: u64 },
-    Resume { node: usize },
-    Gone { node: usize, peer: NodeId },
+    Keep {
+        keeper: usize,
+    },
+    Timeout {
+        client: usize,
+        attempt: u64,
+    },
+    Again {
+        client: usize,
+        attempt: u64,
+    },
+    Restart {
+        node: usize,
+        lifetime: u64,
+    },
+    Resume {
+        node: usize,
+    },
+    Gone {
+        node: usize,
+        peer: NodeId,
+    },
     Members,
-    Join { node: usize },
+    Join {
+        node: usize,
+    },
     Upgrade,
     StepDown,
+    /// A node that has stepped down ends its process.
+    Exit {
+        node: usize,
+        lifetime: u64,
+    },
     Fault,
     IoFault,
-    EndIoFault { disk: SimDisk },
+    EndIoFault {
+        disk: SimDisk,
+    },
     Absence,
     Interlude,
     IdleRestart,
-    Diverge { node: usize },
+    Diverge {
+        node: usize,
+    },
     SetBack,
-    Return { node: usize },
-    Crash { node: usize, lifetime: u64 },
-    Heal { cut: u64 },
+    Return {
+        node: usize,
+    },
+    Crash {
+        node: usize,
+        lifetime: u64,
+    },
+    Heal {
+        cut: u64,
+    },
     Task(tasks::Wakeup),
 }
 
@@ -993,6 +1071,13 @@ impl Sim {
             Happening::Join { node } => self.join(node),
             Happening::Upgrade => self.change_program(),
             Happening::StepDown => self.step_down(),
+            Happening::Exit { node, lifetime } => {
+                if self.chaos && self.lives(node, lifetime) {
+                    self.kill(node)
+                } else {
+                    Ok(())
+                }
+            }
             Happening::Diverge { node } => self.diverge(node),
             Happening::SetBack => self.set_back(),
             Happening::Return { node } => self.come_back(node),

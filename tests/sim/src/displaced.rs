@@ -29,18 +29,19 @@ fn request(lab: &mut Lab, id: u64, event: impl Fn(u64) -> Event<u64>) -> &Answer
 }
 
 #[test]
-fn displaced_leader_finds_an_unaffected_successor_and_resumes_after_the_unmount() {
+fn displaced_leader_finds_an_unaffected_voter_and_resumes_after_the_unmount() {
     let all = [1, 2, 3, 4, 5];
     let mut lab = Lab::settled(5, |_| Files::Tiny, 1);
     mount(&mut lab, 1, Some("/"));
-    mount(&mut lab, 2, Some("/log"));
+    // Among equals, the leader prefers the highest ID.
+    mount(&mut lab, 5, Some("/log"));
     lab.go_on(&all, 100);
-    assert!(lab.leads(3));
-    let put = lab.put(3, "color", "blue");
-    lab.write_much(3, &all);
+    assert!(lab.leads(4));
+    let put = lab.put(4, "color", "blue");
+    lab.write_much(4, &all);
     lab.go_on(&all, 100);
     assert!(lab.is_written(put));
-    for id in [1, 2] {
+    for id in [1, 5] {
         assert_eq!(lab.nodes[&id].core.unavailable(), Some(Unavailable::FilesDisplaced));
         assert_eq!(lab.get(id, "color"), None);
         mount(&mut lab, id, None);

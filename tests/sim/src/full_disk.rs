@@ -9,16 +9,12 @@ use raft::types::Index;
 use store::{Disk as _, StoreError};
 use testing::{Errno, IoFault, Stored, Then};
 
-use super::scripted::{Files, Flight, Lab, corrupt, url};
+use super::scripted::{Files, Flight, Lab, TICK_US, corrupt, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 /// A full copy-on-write file system.
 const FULL: IoFault =
     IoFault { errno: Errno::NoSpace, stored: Stored::Nothing, then: Then::WritesFail };
-
-fn set_full(lab: &mut Lab, id: u64, is_full: bool) {
-    lab.nodes.get_mut(&id).unwrap().core.set_full(is_full);
-}
 
 fn must_lead(lab: &Lab, id: u64) -> bool {
     lab.nodes[&id].core.must_lead_although_full()
@@ -29,7 +25,7 @@ fn a_full_leader_hands_over() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.go_on(&ALL, 10);
     assert!(lab.leads(1));
-    set_full(&mut lab, 1, true);
+    lab.set_full(1, true);
     lab.go_on(&ALL, 4);
     assert!(!lab.leads(1) && !must_lead(&lab, 1));
     // A follower with a full disk asks for nothing.
@@ -44,7 +40,8 @@ fn lead_on(lab: &mut Lab, is_full: bool, ticks: u64) -> usize {
     let is_vote = |flight: &Flight| matches!(flight, Flight::Packet { way: Channel::Vote, .. });
     let mut offers = 0;
     for _ in 0..ticks {
-        set_full(lab, 1, is_full);
+        lab.set_full(1, is_full);
+        lab.now_us += TICK_US;
         lab.tick(1, 1);
         offers += lab.net.iter().filter(|flight| is_vote(flight)).count();
         lab.net.retain(|flight| !is_vote(flight));
@@ -62,14 +59,15 @@ fn a_full_leader_goes_on_if_nobody_takes_over() {
     for _ in 0..2 {
         assert!(lead_on(&mut lab, true, 5) > 0, "it asks another node");
         assert!(!must_lead(&lab, 1), "they have some time");
-        lead_on(&mut lab, true, 20);
+        // Each of the two is awaited for three election timeouts, because it may be campaigning.
+        lead_on(&mut lab, true, 125);
         assert!(must_lead(&lab, 1));
-        assert_eq!(lead_on(&mut lab, true, 60), 0, "it asks once");
+        assert_eq!(lead_on(&mut lab, true, 60), 0, "it asks each voter once");
         lead_on(&mut lab, false, 1);
         assert!(!must_lead(&lab, 1));
     }
     let mut alone = Lab::alone(Files::Lazy);
-    set_full(&mut alone, 1, true);
+    alone.set_full(1, true);
     assert!(must_lead(&alone, 1), "there is nobody else");
 }
 
@@ -143,7 +141,7 @@ fn a_leader_that_cannot_write_its_entries_still_transfers_leadership() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.nodes[&1].disk.fill(FULL);
     let put = lab.put(1, "color", "blue");
-    set_full(&mut lab, 1, true);
+    lab.set_full(1, true);
     lab.go_on(&ALL, 8);
     let leader = [2, 3].into_iter().find(|id| lab.leads(*id)).expect("another node leads");
     assert_eq!(lab.get(leader, "color").as_deref(), Some("blue"));
@@ -158,7 +156,7 @@ fn a_leader_stays_and_serves_reads_if_no_disk_can_be_written() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     for id in ALL {
         lab.nodes[&id].disk.fill(FULL);
-        set_full(&mut lab, id, true);
+        lab.set_full(id, true);
     }
     let put = lab.put(1, "color", "blue");
     lab.go_on(&ALL, 200);
@@ -250,7 +248,7 @@ fn keeps(lab: &mut Lab, path: &Path) -> bool {
 }
 
 fn assert_catches_up(lab: &mut Lab) {
-    set_full(lab, 3, false);
+    lab.set_full(3, false);
     lab.cut.clear();
     lab.go_on(&ALL, 200);
     assert_eq!(lab.nodes[&3].core.applied(), lab.nodes[&1].core.applied());
@@ -261,7 +259,7 @@ fn a_snapshot_gives_up_its_space_for_the_checkpoint_that_it_waits_for() {
     let mut lab = needs_a_snapshot(true);
     let path = receive_snapshot(&mut lab, |_| ());
     assert!(keeps(&mut lab, &path), "the checkpoint does not lack space");
-    set_full(&mut lab, 3, true);
+    lab.set_full(3, true);
     assert!(!keeps(&mut lab, &path), "each waits for the other");
     lab.finish_checkpoint(3);
     assert_catches_up(&mut lab);

@@ -53,7 +53,7 @@ fn young_results_are_kept_and_cause_no_sweeps() {
 #[test]
 fn a_full_disk_shortens_the_time_for_which_results_are_kept() {
     let mut lab = flooded(RULES);
-    lab.nodes.get_mut(&1).unwrap().core.set_full(true);
+    lab.set_full(1, true);
     lab.wait_ms(&[1], MIN_MS / 16 - 100);
     assert!(bytes(&lab) > 3 * LIMIT);
     lab.wait_ms(&[1], 200);

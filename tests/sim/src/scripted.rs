@@ -313,7 +313,7 @@ impl Lab {
             absent_ticks: 1_000,
             log_max_bytes: 16 << 10,
             page_readers: 32,
-            clock_step_us: 500_000,
+            election_timeout_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: if tiny { 4 << 10 } else { u64::MAX >> 4 },
             digest_entries: 1 << 40,
@@ -385,6 +385,10 @@ impl Lab {
         self.kill(id);
     }
 
+    pub(crate) fn set_full(&mut self, id: u64, is_full: bool) {
+        self.nodes.get_mut(&id).expect("it runs").core.set_full(is_full);
+    }
+
     /// Lets something happen at a node, with all that its disk does because of it.
     pub(crate) fn try_event(&mut self, id: u64, event: Event<u64>) -> Result<(), StoreError> {
         let mut events = VecDeque::from([event]);
@@ -404,6 +408,7 @@ impl Lab {
                 node.core.step(&mut work)?;
                 node.count.steps += 1;
             }
+            node.core.assert_invariants();
             node.count.applied += work.measured.applied;
             node.count.written += work.measured.batch_entries;
             node.count.repaired += work.measured.repaired;

@@ -62,7 +62,7 @@ fn a_full_disk_keeps_less_history() {
     lab.tick(1, 50);
     let view = |lab: &Lab| View::new(lab.nodes[&1].core.published().snapshot());
     assert_eq!(view(&lab).compact_revision(), 0, "it fits");
-    lab.nodes.get_mut(&1).expect("it runs").core.set_full(true);
+    lab.set_full(1, true);
     lab.tick(1, 50);
     let left = view(&lab).revision() - view(&lab).compact_revision();
     assert!((1..=3).contains(&left), "{left} changes of 1000 bytes in 2 KiB");

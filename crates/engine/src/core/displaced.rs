@@ -4,7 +4,7 @@
 //! what it writes, so it must not promise anything either:
 //!
 //! * It accepts no new entries or snapshots, and neither votes nor campaigns.
-//! * A leader offers its leadership to each voter in turn. It stays until one accepts, because only
+//! * A leader offers its leadership to each voter in turn (`leadership`). It stays until one accepts, because only
 //!   a leader can confirm reads.
 //! * Checkpoints continue in the open file, because backups need them.
 //!
@@ -13,15 +13,12 @@
 use std::path::PathBuf;
 
 use super::Core;
-use crate::messages::Actions;
 use crate::write::{Unavailable, WriteError};
-use raft::message::{Input, Message};
+use raft::message::Message;
 use store::StoreError;
 
 #[derive(Debug, Default)]
 pub(super) struct Displacement {
-    /// The leadership transfers that this node has begun.
-    offers: usize,
     /// This node has dropped a leader's entries.
     is_behind: bool,
     /// The log could not create its next segment, so the staged entries wait.
@@ -75,13 +72,6 @@ impl<W> Core<W> {
             && !self.raft.is_leader()
     }
 
-    /// A leader with a blocked log must step down, because a transfer needs all its entries.
-    pub(super) fn is_unfit_while_displaced(&self) -> bool {
-        self.is_displaced()
-            && (!self.raft.is_leader()
-                || self.is_log_blocked() && self.raft.most_caught_up().is_some())
-    }
-
     /// Whether to drop a message that asks this node for a promise.
     pub(super) fn drops_while_displaced(&mut self, message: &Message) -> bool {
         if matches!(message, Message::TimeoutNow) {
@@ -96,32 +86,16 @@ impl<W> Core<W> {
         matches!(message, Message::PreVote { .. } | Message::Vote { .. })
     }
 
-    /// The response of a displaced leader to a write. Writes wait for a successor until every voter
+    /// The response of a displaced leader to a write. Writes wait for the next leader until every voter
     /// has had an offer.
     pub(super) fn displaced_write_error(&self) -> Option<WriteError> {
-        let displacement = self.displacement.as_ref().filter(|_| self.raft.is_leader())?;
-        let voters = self.raft.membership().voters.len();
-        Some(if voters > 1 && displacement.offers < voters {
-            WriteError::NotLeader(None)
-        } else {
-            WriteError::Unavailable(Unavailable::FilesDisplaced)
-        })
-    }
-
-    /// Runs at every tick.
-    pub(super) fn hand_over_when_displaced(
-        &mut self,
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
-        let Some(displacement) = &mut self.displacement else { return Ok(()) };
-        if !self.raft.is_leader() || self.raft.transferring_to().is_some() {
-            return Ok(());
+        if !self.is_displaced() || !self.raft.is_leader() {
+            return None;
         }
-        let voters = self.raft.membership().voters.iter().copied();
-        let heard: Vec<_> =
-            voters.filter(|id| *id != self.us.node && self.raft.is_heard(*id)).collect();
-        let Some(turn) = displacement.offers.checked_rem(heard.len()) else { return Ok(()) };
-        displacement.offers += 1;
-        self.step_raft(Input::Transfer { to: heard[turn] }, actions)
+        Some(if self.has_no_target() {
+            WriteError::Unavailable(Unavailable::FilesDisplaced)
+        } else {
+            WriteError::NotLeader(None)
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps a node serving while its disk is full.
 //!
-//! * A leader tries once to transfer leadership to the most caught-up voter, which may have space.
+//! * A leader offers its leadership to each fit voter once (`leadership`).
 //! * The log drops all entries that a restart does not need. Lagging followers get a snapshot.
 //! * Work that finds no space waits, and the node claims nothing of it meanwhile. On a copy-on-write
 //!   file system, any write can fail in this way:
@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use super::Core;
 use crate::data_dir::Marker;
 use crate::messages::Actions;
-use raft::message::Input;
 use store::disk::marker::write_marker;
 use store::{StoreError, unless_full};
 
@@ -49,8 +48,6 @@ struct Backoff {
 #[derive(Debug, Default)]
 pub(super) struct DiskSpace {
     is_full: bool,
-    /// The tick of the leadership transfer that was attempted after the disk filled up.
-    offered_at: Option<u64>,
     /// The work whose last attempt ran out of space.
     waiting: BTreeMap<Work, Backoff>,
     /// The content of marker files that are not written yet, by extension.
@@ -60,16 +57,11 @@ pub(super) struct DiskSpace {
 impl<W> Core<W> {
     pub fn set_full(&mut self, is_full: bool) {
         self.disk_space.is_full = is_full;
-        if !is_full {
-            self.disk_space.offered_at = None;
-        }
     }
 
     /// Whether this node is still the leader with a full disk, because no other node took over.
     pub fn must_lead_although_full(&self) -> bool {
-        let timeout = u64::from(self.options.active_ticks);
-        let offered = self.disk_space.offered_at.is_some_and(|at| self.ticks >= at + timeout);
-        self.disk_space.is_full && self.raft.is_leader() && (offered || self.others().is_empty())
+        self.disk_space.is_full && self.has_no_target()
     }
 
     /// Whether any work of the core waits for disk space.
@@ -100,14 +92,6 @@ impl<W> Core<W> {
             if actions.spare.is_none() {
                 actions.spare = self.log.spare_wanted();
             }
-        }
-        if self.raft.is_leader()
-            && self.disk_space.offered_at.is_none()
-            && let Some(to) = self.best_successor()
-        {
-            self.disk_space.offered_at = Some(self.ticks);
-            telemetry::log!(WARN, %to, "the disk is full: transferring leadership");
-            self.step_raft(Input::Transfer { to }, actions)?;
         }
         Ok(())
     }

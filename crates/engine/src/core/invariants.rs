@@ -1,10 +1,10 @@
-//! The relations between the core's fields. They are checked after each step, but only with debug
-//! assertions, because some checks take linear time.
+//! The relations between the core's fields. The simulator checks them after each step. A node does so only
+//! with debug assertions, because some checks take linear time.
 
 use super::Core;
 
 impl<W> Core<W> {
-    pub(super) fn assert_invariants(&self) {
+    pub fn assert_invariants(&self) {
         let raft = &self.raft;
         assert!(self.applied <= self.commit, "only committed entries are applied");
         assert!(self.commit <= raft.commit(), "Raft decides what is committed");

@@ -46,9 +46,9 @@ mod ending;
 mod events;
 mod files;
 mod full_disk;
-mod handover;
 mod installation;
 mod invariants;
+mod leadership;
 mod learners;
 mod log_retention;
 mod members;
@@ -123,8 +123,8 @@ pub struct CoreOptions {
     pub active_ticks: u32,
     /// Ticks without an answer after which the log no longer keeps entries for a member.
     pub absent_ticks: u32,
-    /// The election timeout in microseconds, which is also the longest step of the replicated clock.
-    pub clock_step_us: u64,
+    /// In microseconds. It is also the longest step of the replicated clock.
+    pub election_timeout_us: u64,
     /// Ticks without a write after which a mark is written to the log. The mark proves that the
     /// last write was durable. Without it, corruption of that write looks like a torn write, which
     /// may be cut off.
@@ -224,7 +224,8 @@ pub struct Core<W> {
     leader_ahead_ms: i64,
     health: Health,
     readiness: Readiness,
-    progress: progress::Progress,
+    progress: progress::WorkMonitor,
+    leadership: leadership::Leadership,
     incarnations: Incarnations,
     /// The newest rules that each member knows.
     member_rules: rules::MemberRules,
@@ -270,14 +271,15 @@ impl<W> Core<W> {
         let health = Health::new(stateless, rebuild_to);
         Self {
             leader_ahead_ms: 0,
-            clock: ReplicatedClock::new(last_entry_time(&log, &db), options.clock_step_us),
+            clock: ReplicatedClock::new(last_entry_time(&log, &db), options.election_timeout_us),
             spare_at_tick: 0,
             disk_space: full_disk::DiskSpace::default(),
             displacement: None,
             amnesia_noted: raft.is_amnesiac(),
             health,
             readiness: Readiness::default(),
-            progress: progress::Progress::default(),
+            progress: progress::WorkMonitor::default(),
+            leadership: leadership::Leadership::default(),
             transfers: SnapshotTransfers::default(),
             silence: Silence::default(),
             learners: Learners::default(),
@@ -481,10 +483,14 @@ impl<W> Core<W> {
         self.observe_progress();
         self.check_health(actions)?;
         self.reclaim_space_when_full(actions)?;
-        self.hand_over_when_displaced(actions)?;
         // The tick may send heartbeats, and a lease is counted from the time when they are sent.
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
         self.tick_raft(actions)?;
+        // A transfer that has timed out is followed up before new entries arrive. On slow disks, no target
+        // could catch up otherwise.
+        if self.wants_to_hand_over() {
+            self.judge_leadership(actions)?;
+        }
         self.check_readiness(actions)?;
         self.check_availability(actions);
         self.end_pauses(actions)?;

@@ -151,6 +151,7 @@ impl<W> Core<W> {
             || self.arrived.is_some()
             || self.waits_for_space()
             || self.is_disk_full()
+            || self.wants_to_hand_over()
             || self.can_apply()
             || self.page_reads.running() > 0
             || self.next_rules().is_some();
@@ -251,15 +252,7 @@ impl<W> Core<W> {
 
     /// Reports a change of this node's health to the protocol.
     pub(super) fn report_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let health = NodeHealth {
-            damaged: self.damaged_ahead(),
-            unfit_to_lead: self.log.damaged().is_some()
-                || self.ending.is_some()
-                || self.is_unfit_while_displaced()
-                || self.has_no_data(),
-            lacks_state: self.health.rebuild_to.is_some(),
-            is_stuck: self.is_stuck() || self.progress.is_stopping,
-        };
+        let health = self.node_health();
         if health == self.health.reported {
             return Ok(());
         }
@@ -269,7 +262,7 @@ impl<W> Core<W> {
 
     /// Whether this node has lost its database, and its log is empty after a snapshot. As a
     /// leader it would have nothing to pass on, and no time from which to continue the clock.
-    fn has_no_data(&self) -> bool {
+    pub(super) fn has_no_data(&self) -> bool {
         self.health.stateless && self.raft.last().index < self.log.first()
     }
 

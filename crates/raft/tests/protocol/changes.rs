@@ -347,16 +347,19 @@ fn removed_nodes_are_informed_for_a_while() {
 
 #[test]
 fn a_removed_leader_chooses_a_voter_with_the_whole_log() {
-    let mut one = leading(members(&[1, 2, 3, 4], &[]));
-    for id in 2..=4 {
-        one.hear(id, 2, accepted(1));
+    for (unfit, target) in [(&[3][..], 4), (&[4], 3), (&[3, 4], 4)] {
+        let mut one = leading(members(&[1, 2, 3, 4], &[]));
+        for id in 2..=4 {
+            one.hear(id, 2, accepted(1));
+            one.host.raft.set_fit(NodeId(id), !unfit.contains(&id));
+        }
+        assert_eq!(change(&mut one, members(&[2, 3, 4], &[])), Ok(2));
+        let mut said = one.hear(3, 2, accepted(2));
+        said.extend(one.hear(4, 2, accepted(2)));
+        let asked = said.iter().filter(|it| it.message == Message::TimeoutNow);
+        assert_eq!(asked.map(|it| it.to).collect::<Vec<_>>(), ids(&[target]), "n2 lacks an entry");
+        assert!(!one.host.raft.is_leader());
     }
-    assert_eq!(change(&mut one, members(&[2, 3, 4], &[])), Ok(2));
-    let mut said = one.hear(3, 2, accepted(2));
-    said.extend(one.hear(4, 2, accepted(2)));
-    let asked = said.iter().filter(|it| it.message == Message::TimeoutNow);
-    assert_eq!(asked.map(|it| it.to).collect::<Vec<_>>(), ids(&[3]), "n2 lacks an entry");
-    assert!(!one.host.raft.is_leader());
 }
 
 #[test]

@@ -148,7 +148,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
         active_ticks: 4 * config.raft.election_ticks(),
         absent_ticks: u32::try_from(ABSENT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),
-        clock_step_us: u64::try_from(config.raft.election_timeout.as_micros()).unwrap_or(u64::MAX),
+        election_timeout_us: u64::try_from(config.raft.election_timeout.as_micros())
+            .unwrap_or(u64::MAX),
         mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
         log_retain_bytes: config.storage.log_retain,
         log_max_bytes: if config.storage.log_retain == 0 {

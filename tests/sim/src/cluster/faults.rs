@@ -248,7 +248,7 @@ impl Sim {
         Ok(())
     }
 
-    /// Somebody is told to hand over.
+    /// The leader shuts down. Its process ends when it has handed over, or has given up on that.
     pub(super) fn step_down(&mut self) -> Result<(), Violation> {
         if !self.chaos {
             return Ok(());
@@ -262,6 +262,9 @@ impl Sim {
         let core = self.nodes[leader].core.as_ref();
         let begun = core.is_some_and(|core| core.raft().transferring_to().is_some());
         self.report.transfers += u64::from(begun);
+        let (lifetime, drain_us) =
+            (self.nodes[leader].lifetime, 50_000 + self.rng.below(2_000_000));
+        self.later(drain_us, Happening::Exit { node: leader, lifetime });
         Ok(())
     }
 

@@ -70,7 +70,7 @@ impl Sim {
             } else {
                 self.plan.retain_bytes.saturating_mul(4)
             },
-            clock_step_us: 500_000,
+            election_timeout_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: self.plan.retain_bytes,
             page_readers: 3,
@@ -298,6 +298,9 @@ impl Sim {
         }
         if let Err(error) = result {
             return self.failed(node, &error);
+        }
+        if half != Half::First {
+            core.assert_invariants();
         }
         self.report.installed += u64::from(work.measured.installed);
         self.report.repaired += work.measured.repaired;

@@ -144,7 +144,7 @@ fn a_voter_that_is_stopping_or_full_is_no_successor() {
         assert_eq!(world.leader(), Some(5 - unfit));
 
         let mut world = World::new(1, 3);
-        world.lab.nodes.get_mut(&unfit).expect("it runs").core.set_full(true);
+        world.lab.set_full(unfit, true);
         world.machine(1).sync = 200 * MS;
         world.wait(15 * SECOND);
         assert_eq!(world.leader(), Some(5 - unfit));

@@ -6,6 +6,7 @@ mod handovers;
 mod members;
 mod memory;
 mod stalls;
+mod targets;
 mod world;
 
 use crate::search::{catch, run_many};

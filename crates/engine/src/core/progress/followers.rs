@@ -1,17 +1,13 @@
-//! The leader's view of its followers' work, and what it does about its own.
+//! The leader's view of its followers' work.
 
 use std::collections::BTreeMap;
 
 use super::own::Unchanged;
 use super::pace::{Bottleneck, SECOND_US, Wins};
-use super::verdict::{self, Facts, Reason};
-use crate::core::Core;
 use crate::core::availability::STALL_US;
-use crate::messages::Actions;
-use raft::message::Input;
+use crate::core::{Core, leadership};
 use raft::progress::ReplicationState;
 use raft::types::{Index, NodeId, Term};
-use store::StoreError;
 use wire::{Report, Resource};
 
 /// Election timeouts for which entries may fail to arrive. A hung connection is replaced in less.
@@ -20,8 +16,6 @@ const STARVED_TIMEOUTS: u64 = 8;
 const REPORT_TIMEOUTS: u64 = 2;
 /// A leader without writes for this long is idle, and its delay does not matter.
 const IDLE_US: u64 = 60 * SECOND_US;
-/// For how long a leader whose entries did not arrive is the last choice as a successor.
-const BAD_LINKS_US: u64 = 600 * SECOND_US;
 
 /// What a leader has observed in its term.
 #[derive(Debug, Default)]
@@ -30,8 +24,6 @@ pub(super) struct Followers {
     all: BTreeMap<NodeId, Follower>,
     /// The end of the last second with writes.
     active_at_us: Option<u64>,
-    /// The voter that this leader last chose to succeed it.
-    successor: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -76,7 +68,8 @@ impl Followers {
 impl<W> Core<W> {
     fn fresh_report(&self, id: NodeId) -> Option<&Report> {
         let (report, at_us) = self.progress.followers.all.get(&id)?.report.as_ref()?;
-        (self.progress.now_us - at_us < REPORT_TIMEOUTS * self.timeout_us()).then_some(report)
+        (self.progress.now_us - at_us < REPORT_TIMEOUTS * self.election_timeout_us())
+            .then_some(report)
     }
 
     /// Runs at every tick.
@@ -131,31 +124,29 @@ impl<W> Core<W> {
         let (number, age_us) = self.progress.own.log.get(self.progress.now_us)?;
         // If all its syncs are slow, requests would only slow down the followers too.
         let is_urgent = self.raft.last().index > self.applied
-            && self.progress.pace.sync_us() < self.timeout_us() / 2
+            && self.progress.pace.sync_us() < self.election_timeout_us() / 2
             && self.progress.budget.allows_handover(self.now.mono_us);
-        let limit_us = if is_urgent { self.timeout_us() } else { self.timeout_us().max(STALL_US) };
+        let limit_us = if is_urgent {
+            self.election_timeout_us()
+        } else {
+            self.election_timeout_us().max(STALL_US)
+        };
         (number == self.progress.own.syncs && age_us >= limit_us).then_some(number)
     }
 
     /// Whether this follower is fit, is not waiting, and has applied all but the last seconds' entries.
-    fn is_good_successor(&self, id: NodeId) -> bool {
+    fn is_ready_to_lead(&self, id: NodeId) -> bool {
         self.fresh_report(id).is_some_and(|report| {
             report.is_fit
                 && !report.has_bad_links
-                && report.waiting.is_none_or(|(_, us)| us < self.timeout_us())
+                && report.waiting.is_none_or(|(_, us)| us < self.election_timeout_us())
                 && report.applied >= self.progress.applied[0]
         })
     }
 
-    /// The voter that should lead next, if this node must go.
-    pub(in crate::core) fn best_successor(&self) -> Option<NodeId> {
-        let good = self.raft.most_caught_up_among(|id| self.is_good_successor(id));
-        good.or_else(|| self.raft.most_caught_up())
-    }
-
     fn better_delay_us(&self, id: NodeId) -> Option<u64> {
         let is_better = self.progress.followers.all.get(&id)?.wins.are_enough()
-            && self.is_good_successor(id)
+            && self.is_ready_to_lead(id)
             && self.leader_delay().is_some();
         if is_better { self.fresh_report(id)?.delay_us } else { None }
     }
@@ -164,96 +155,48 @@ impl<W> Core<W> {
         self.progress.followers.all.values().any(|it| it.wins.are_enough())
     }
 
-    /// The chosen successor, if it has the whole log and may therefore be campaigning. A candidate is
-    /// silent until its own vote is durable, which can take longer than the transfer's timeout.
-    fn campaigning_successor(&self) -> Option<NodeId> {
-        let id = self.progress.followers.successor?;
+    /// If a follower has the whole log, a request makes it campaign. A candidate is silent until its own
+    /// vote is durable, which can take longer than the transfer's timeout. Returns how long after the
+    /// start of a transfer that is possible.
+    fn campaign_us(&self, id: NodeId, matched: Index) -> Option<u64> {
         let (report, at_us) = self.progress.followers.all.get(&id)?.report?;
-        let (_, progress) = self.raft.progress().find(|(other, _)| *other == id)?;
-        let silence_max_us =
-            report.sync_us.saturating_mul(2).saturating_add(REPORT_TIMEOUTS * self.timeout_us());
+        let silence_max_us = report
+            .sync_us
+            .saturating_mul(2)
+            .saturating_add(REPORT_TIMEOUTS * self.election_timeout_us());
         let may_campaign = report.is_fit
-            && self.raft.membership().voters.contains(&id)
-            && progress.matched == self.raft.last().index;
-        (may_campaign && self.progress.now_us - at_us < silence_max_us).then_some(id)
+            && matched == self.raft.last().index
+            && self.progress.now_us - at_us < silence_max_us;
+        may_campaign.then_some(silence_max_us.saturating_add(self.election_timeout_us()))
     }
 
-    fn facts(&self) -> Facts<'_> {
+    /// All followers, in Raft's order of preference, with the best one last.
+    pub(in crate::core) fn observed_followers(&self) -> Vec<leadership::Follower> {
         let (request, now_us) = (self.sync_request(), self.progress.now_us);
-        let follower = |(id, progress): (NodeId, &raft::progress::Progress)| {
+        let work = |id: NodeId| {
             let report = self.fresh_report(id)?;
             let starving_us = self.progress.followers.all.get(&id)?.starving.age_us(now_us);
-            Some(verdict::Follower {
-                id,
-                matched: progress.matched,
+            Some(leadership::Work {
                 applied: report.applied,
                 is_fit: report.is_fit,
+                is_ready: self.is_ready_to_lead(id),
                 has_bad_links: report.has_bad_links,
                 has_synced: request.is_some() && report.sync_request == request,
-                is_starved: starving_us >= STARVED_TIMEOUTS * self.timeout_us(),
+                is_starved: starving_us >= STARVED_TIMEOUTS * self.election_timeout_us(),
                 better_delay_us: self.better_delay_us(id),
             })
         };
-        // Entries that wait behind a slow sync would let a transfer time out.
-        let has_unsent = self.syncing && self.log.has_staged();
-        Facts {
-            id: self.us.node,
-            membership: self.raft.membership(),
-            applied: self.applied,
-            is_stuck: self.is_stuck(),
-            campaigning_successor: self.campaigning_successor(),
-            may_hand_over: self.progress.budget.allows_handover(self.now.mono_us)
-                && !self.is_leader_chosen()
-                && !has_unsent,
-            followers: self.raft.progress().filter_map(follower).collect(),
-        }
-    }
-
-    /// Gives up leadership if the reports call for that.
-    pub(super) fn judge_leadership(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let term = self.raft.term();
-        if !self.raft.is_leader()
-            || self.progress.followers.term != term
-            || self.raft.transferring_to().is_some()
-        {
-            return Ok(());
-        }
-        let Some((reason, to)) = self.facts().verdict() else { return Ok(()) };
-        let (input, is_voluntary, why) = match reason {
-            Reason::Stalled(Resource::Log) => (
-                Input::Resign { to },
-                true,
-                "this node's log cannot be synced, and the others' can",
-            ),
-            Reason::Stalled(Resource::Link) => {
-                (Input::Resign { to }, false, "the followers receive heartbeats, but no entries")
-            }
-            Reason::Stalled(Resource::Database) => (
-                Input::Transfer { to },
-                false,
-                "this node's checkpoint keeps it from applying entries",
-            ),
-            Reason::Slow => {
-                (Input::Transfer { to }, true, "another voter would commit much sooner")
-            }
+        let is_observed = self.progress.followers.term == self.raft.term();
+        let mut followers: Vec<_> = self.raft.progress().collect();
+        followers.sort_by_key(|(_, progress)| progress.rank());
+        let follower = |(id, progress): (NodeId, &raft::progress::Progress)| leadership::Follower {
+            id,
+            matched: progress.matched,
+            is_heard: self.raft.is_heard(id),
+            campaign_us: self.campaign_us(id, progress.matched),
+            work: if is_observed { work(id) } else { None },
         };
-        self.progress.followers.successor = Some(to);
-        let slow = self.slow_leader();
-        telemetry::log!(
-            WARN,
-            %to,
-            why,
-            bottleneck = slow.map(|it| it.bottleneck.as_str()),
-            delay_ms = slow.map(|it| it.delay_us / 1000),
-            "giving up leadership"
-        );
-        if reason == Reason::Stalled(Resource::Link) {
-            self.progress.bad_links_until_us = self.progress.now_us + BAD_LINKS_US;
-        }
-        if is_voluntary && self.progress.budget.allows_handover(self.now.mono_us) {
-            self.progress.budget.spend(term, self.now.mono_us);
-        }
-        self.step_raft(input, actions)
+        followers.into_iter().map(follower).collect()
     }
 
     /// Set while another voter would be a much faster leader than this node.

@@ -11,13 +11,14 @@
 //! | `own` | what does this node wait for? |
 //! | `pace` | how soon would it commit as the leader? |
 //! | `followers` | what has the leader observed? |
-//! | `verdict`, `budget` | should the leader go, and may it? |
+//! | `budget` | may it hand over voluntarily? |
+//!
+//! `leadership` decides what follows from these observations.
 
 mod budget;
 mod followers;
 mod own;
 mod pace;
-mod verdict;
 
 pub use followers::{SlowLeader, Stalled};
 pub use own::Arrivals;
@@ -25,6 +26,7 @@ pub use pace::Bottleneck;
 
 use super::Core;
 use super::availability::STALL_US;
+use super::leadership::Cause;
 use crate::messages::Actions;
 use budget::Budget;
 use followers::Followers;
@@ -43,11 +45,14 @@ const CLOCK_TIMEOUTS: u64 = 3;
 /// The interval at which a follower measures its round trips while the leader is slow.
 const PING_US: u64 = 250_000;
 
+/// For how long a leader whose entries did not arrive is the last choice as a target.
+const BAD_LINKS_US: u64 = 600_000_000;
+
 /// A leader's request for a sync: its term, and the number that it has chosen.
 type SyncRequest = (Term, u64);
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct WorkMonitor {
     /// Microseconds for which this node has been ticking. A pause of the process counts as one
     /// election timeout at most, so that it does not look like a stall of something else.
     now_us: u64,
@@ -73,7 +78,6 @@ pub(super) struct Progress {
     bad_links_until_us: u64,
     /// A term, and the leader that an operator has chosen for it.
     chosen: Option<(Term, NodeId)>,
-    pub(super) is_stopping: bool,
 }
 
 /// The time without progress after which a node sends its clients away.
@@ -83,12 +87,17 @@ pub fn stall_limit_us(election_timeout_us: u64) -> u64 {
 }
 
 impl<W> Core<W> {
-    fn timeout_us(&self) -> u64 {
-        self.options.clock_step_us
+    pub(super) fn election_timeout_us(&self) -> u64 {
+        self.options.election_timeout_us
+    }
+
+    /// The time for which this node has been ticking, without pauses of its process.
+    pub(super) fn ticking_us(&self) -> u64 {
+        self.progress.now_us
     }
 
     fn stall_limit_us(&self) -> u64 {
-        stall_limit_us(self.timeout_us())
+        stall_limit_us(self.election_timeout_us())
     }
 
     /// Whether this node follows a leader that has applied more entries.
@@ -105,10 +114,11 @@ impl<W> Core<W> {
     /// Runs at every tick.
     pub(super) fn observe_progress(&mut self) {
         let before_us = std::mem::replace(&mut self.progress.ticked_at_us, self.now.mono_us);
-        self.progress.now_us += self.now.mono_us.saturating_sub(before_us).min(self.timeout_us());
+        self.progress.now_us +=
+            self.now.mono_us.saturating_sub(before_us).min(self.election_timeout_us());
         self.observe_own_work();
         self.observe_followers();
-        let tick_us = self.timeout_us() / u64::from(self.raft.config().election_ticks);
+        let tick_us = self.election_timeout_us() / u64::from(self.raft.config().election_ticks);
         let Some(is_saturated) = self.progress.pace.tick(self.progress.now_us, tick_us) else {
             return;
         };
@@ -127,16 +137,14 @@ impl<W> Core<W> {
         self.progress.is_ticking = true;
         self.step_raft(Input::Tick, actions)?;
         self.progress.is_ticking = false;
-        // A transfer that has timed out is repeated before new entries arrive. On slow disks, no
-        // successor could catch up otherwise.
-        if self.is_stuck() { self.judge_leadership(actions) } else { Ok(()) }
+        Ok(())
     }
 
     /// The last time at which this leader is known to have served. Heartbeats do not prove that for
     /// long while entries wait, because no lease can be renewed then.
     pub(super) fn served_until(&self) -> Option<u64> {
         let waiting_us = self.progress.own.unapplied.age_us(self.progress.now_us);
-        let overdue_us = waiting_us.saturating_sub(CLOCK_TIMEOUTS * self.timeout_us());
+        let overdue_us = waiting_us.saturating_sub(CLOCK_TIMEOUTS * self.election_timeout_us());
         Some(self.raft.served_until()?.min(self.now.mono_us.saturating_sub(overdue_us)))
     }
 
@@ -163,10 +171,35 @@ impl<W> Core<W> {
         if self.has_faster_follower() { self.judge_leadership(actions) } else { Ok(()) }
     }
 
-    /// Records that an operator wants `id` to lead, so that it stays even if it is slow.
-    pub(super) fn note_chosen(&mut self, id: NodeId) {
-        let term = if id == self.us.node { self.raft.term() } else { self.raft.term().next() };
-        self.progress.chosen = Some((term, id));
+    /// Records what later reports must say about a handover.
+    pub(super) fn note_handover(&mut self, cause: Cause, to: NodeId) {
+        let (term, progress) = (self.raft.term(), &mut self.progress);
+        match cause {
+            // The operator's choice stays even if it is slow.
+            Cause::Operator => {
+                progress.chosen = Some((if to == self.us.node { term } else { term.next() }, to))
+            }
+            Cause::Stalled(Resource::Link) => {
+                progress.bad_links_until_us = progress.now_us + BAD_LINKS_US
+            }
+            Cause::Stalled(Resource::Log) | Cause::Slow => {
+                if progress.budget.allows_handover(self.now.mono_us) {
+                    progress.budget.spend(term, self.now.mono_us);
+                }
+            }
+            Cause::Stopping
+            | Cause::DiskFull
+            | Cause::Displaced
+            | Cause::Stalled(Resource::Database) => {}
+        }
+    }
+
+    pub(super) fn may_yield_to_faster(&self) -> bool {
+        // Entries that wait behind a slow sync would let a transfer time out.
+        let has_unsent = self.syncing && self.log.has_staged();
+        self.progress.budget.allows_handover(self.now.mono_us)
+            && !self.is_leader_chosen()
+            && !has_unsent
     }
 
     fn is_leader_chosen(&self) -> bool {
@@ -231,6 +264,7 @@ impl<W> Core<W> {
         }
         self.progress.pace.record_peer_sync(from, report.sync_us);
         self.progress.followers.record(term, from, report, self.progress.now_us);
+        self.raft.set_fit(from, report.is_fit);
         self.judge_leadership(actions)
     }
 

@@ -131,16 +131,8 @@ impl<W> Core<W> {
         self.progress.own.checkpoint.age_us(self.progress.now_us) >= self.stall_limit_us()
     }
 
-    /// Whether this node could take over as the leader. One that waits for entries can.
-    pub(super) fn is_fit(&self) -> bool {
-        // If all databases hang, the node that got furthest must not seem to work.
-        let awaits_checkpoint =
-            self.progress.own.checkpoint.age_us(self.progress.now_us) >= self.timeout_us();
-        self.raft.can_lead()
-            && !awaits_checkpoint
-            && self.stalled_on() != Some(Resource::Log)
-            && !self.is_disk_full()
-            && !self.waits_for_space()
-            && !self.progress.is_stopping
+    /// Like [`Self::is_stuck`], but sooner. If all databases hang, the node that got furthest must not seem to work.
+    pub(in crate::core) fn awaits_checkpoint(&self) -> bool {
+        self.progress.own.checkpoint.age_us(self.progress.now_us) >= self.election_timeout_us()
     }
 }

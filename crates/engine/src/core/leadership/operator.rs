@@ -1,7 +1,8 @@
-//! Validates a requested leadership transfer and chooses its target.
+//! Validates a leadership transfer that an operator requests.
 
-use super::Core;
-use super::availability::STALL_US;
+use super::Cause;
+use crate::core::Core;
+use crate::core::availability::STALL_US;
 use crate::membership::TransferError;
 use crate::messages::{Actions, Answer};
 use raft::message::Input;
@@ -16,32 +17,22 @@ const BEHIND_MAX: u64 = 1024;
 impl<W> Core<W> {
     /// Starts a leadership transfer and responds with its target. The caller learns whether it
     /// succeeded by watching who becomes leader.
-    pub(super) fn hand_over(
+    pub(in crate::core) fn hand_over(
         &mut self,
         to: Option<NodeId>,
         waiter: W,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        let outcome = self.successor(to);
+        let outcome = self.requested_target(to);
         if let Ok(to) = outcome {
-            self.note_chosen(to);
+            self.begin_handover(Cause::Operator, to);
             self.step_raft(Input::Transfer { to }, actions)?;
         }
         actions.answers.push((waiter, Answer::HandingOver(outcome)));
         Ok(())
     }
 
-    /// Hands over leadership, if this node has it, because it is shutting down.
-    pub(super) fn step_down(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        self.progress.is_stopping = true;
-        self.report_health(actions)?;
-        match self.best_successor() {
-            Some(to) => self.step_raft(Input::Transfer { to }, actions),
-            None => Ok(()),
-        }
-    }
-
-    fn successor(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    fn requested_target(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         if !self.raft.is_leader() {
             return Err(TransferError::NotLeader(self.raft.leader()));
         }
@@ -50,7 +41,9 @@ impl<W> Core<W> {
             let alone = membership.voters.iter().all(|id| *id == self.us.node);
             let why = if alone { TransferError::Alone } else { TransferError::AllUnreachable };
             let under_way = self.raft.transferring_to();
-            return under_way.or_else(|| self.best_successor()).ok_or(why);
+            return under_way
+                .or_else(|| self.facts().best_target(Cause::Operator, None))
+                .ok_or(why);
         };
         if to == self.us.node {
             return Ok(to); // this node leads already
