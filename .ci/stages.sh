@@ -75,6 +75,7 @@ run_stages() {
     fi
 
     echo
+    printf '%7s %7s\n' elapsed CPU
     cat "$work/summary"
     if [ -s "$SKIP_LOG" ]; then
         sed 's/^/skipped: /' "$SKIP_LOG"
@@ -85,13 +86,22 @@ run_stages() {
 }
 
 run_stage() {
-    local start=$SECONDS result=ok
+    local start=$SECONDS result=ok cpu_before cpu
     current=$1
+    read_cpu_seconds cpu_before
     printf '\n=== %s\n' "$current"
     "stage_${current//-/_}"
-    printf '=== %s: %s in %ss\n' "$current" "$result" "$((SECONDS - start))"
-    printf '%6ss  %-8s %s\n' "$((SECONDS - start))" "$result" "$current" >>"$work/summary"
+    read_cpu_seconds cpu
+    printf '=== %s: %s in %ss, with %ss of CPU time\n' "$current" "$result" "$((SECONDS - start))" "$((cpu - cpu_before))"
+    printf '%6ss %6ss  %-8s %s\n' "$((SECONDS - start))" "$((cpu - cpu_before))" "$result" "$current" >>"$work/summary"
     current=
+}
+
+# read_cpu_seconds VARIABLE: the CPU time of the finished children of this lane, without processes that nobody waited for.
+read_cpu_seconds() {
+    # In a pipeline, `times` would describe a new subshell.
+    times >"$work/$current.times"
+    printf -v "$1" %d "$(awk -F '[ms ]+' 'NR == 2 { print int(60 * ($1 + $3) + $2 + $4) }' "$work/$current.times")"
 }
 
 run_lanes() {
