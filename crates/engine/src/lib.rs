@@ -25,6 +25,7 @@ pub mod reachability;
 pub mod recovery_source;
 mod renewals;
 mod retries;
+mod space;
 mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
@@ -51,5 +52,6 @@ pub use renewals::{
     PlainRenewal, RENEWALS_MAX, RenewalAuthority, RenewalBatch, RenewalQueue, RenewalStep,
 };
 pub use retries::{Attempt, PendingWrite, Reauthorize, WriteStep, proven_rules};
+pub use space::{Admission, DbBytes, SharedSpace, Shortage, Space};
 pub use wire::Resource;
 pub use write::{Unavailable, WriteError, WriteReceipt, WriteResult};

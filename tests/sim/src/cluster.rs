@@ -606,6 +606,7 @@ struct SimNode {
     held: Vec<Happening>,
     /// Senders, and their lives, of snapshots that it has not answered for yet.
     receiving: Vec<(usize, u64)>,
+    space: io_faults::DiskSpace,
     term: u64,
     commit: u64,
     applied: u64,
@@ -742,6 +743,7 @@ impl Sim {
                     paused: false,
                     held: Vec::new(),
                     receiving: Vec::new(),
+                    space: io_faults::DiskSpace::default(),
                     term: 0,
                     commit: 0,
                     applied: 0,
@@ -985,7 +987,12 @@ impl Sim {
                 if !self.lives(node, lifetime) {
                     return Ok(());
                 }
-                if self.nodes[node].disk.is_failing() && self.rng.below(8) > 0 {
+                if self.nodes[node].disk.is_failing() {
+                    self.use_reserve(node);
+                }
+                let waits = self.nodes[node].disk.is_failing() && self.rng.below(8) > 0;
+                self.nodes[node].space.shared.set(engine::Shortage::Checkpoint, waits);
+                if waits {
                     self.later(100_000, Happening::Checkpoint { node, lifetime, job });
                     return Ok(());
                 }

@@ -131,9 +131,11 @@ pub(crate) struct Lab {
     pub(crate) ahead_ms: BTreeMap<u64, i64>,
 }
 
-/// Tells a core whether its disk is full, as the threads around it do before each step.
+/// Tells a core whether its disk is full, as the threads around it do on a disk without a reserve.
 pub(crate) fn report_disk_space<W>(core: &mut Core<W>) {
-    core.set_full(core.waits_for_space() || core.log().lacks_spare());
+    let space = engine::SharedSpace::default();
+    space.observe(core);
+    core.set_full(space.get().is_full());
 }
 
 pub(crate) fn url(id: u64) -> String {

@@ -1,4 +1,4 @@
-//! Keeps a node serving while its disk is full.
+//! Keeps a node serving while its disk is full. `space.rs` decides when it is, and which writes are rejected.
 //!
 //! * A leader offers its leadership to each fit voter once (`leadership`).
 //! * The log drops all entries that a restart does not need. Lagging followers get a snapshot.

@@ -77,7 +77,7 @@ use runtime::settings_mirror::SettingsMirror;
 use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
 use runtime::task::Task;
 use runtime::watchdog::Watchdog;
-use runtime::{scrub, threads, throttle};
+use runtime::{disk_space, scrub, threads, throttle};
 use store::db::unfinished;
 use store::disk::beside;
 use store::disk::map::name_faults;
@@ -184,6 +184,7 @@ impl Node {
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
         let (scrubs, scrub_requests) = std::sync::mpsc::channel();
+        let space = Arc::new(disk_space::DiskSpace::new(reserve));
         let scrubber = scrub::Scrubber {
             interval: config.storage.scrub_interval,
             rate: config.storage.scrub_rate,
@@ -192,7 +193,7 @@ impl Node {
             place,
             busy: Arc::default(),
             inbox: inbox.clone(),
-            throttle: Arc::new(throttle::DiskThrottle::new(Some(reserve))),
+            throttle: Arc::new(throttle::DiskThrottle::new(Arc::clone(&space))),
             metrics,
         };
         let recent = config.watch.recent;
@@ -242,6 +243,7 @@ impl Node {
                     &scrubber.throttle,
                 ),
                 throttle: Arc::clone(&scrubber.throttle),
+                space: Arc::clone(&space),
                 map_max: config.storage.map_max,
                 db: config.storage.db.clone(),
                 stopping: sync::watch::Sender::new(false),
@@ -260,8 +262,7 @@ impl Node {
         let stopping = handle.shared.stopping.subscribe();
         let (status, ample_bytes) = (handle.shared.status.clone(), config.checkpoint_ample_bytes());
         let checkpoint_bytes = move || status.borrow().db_live_bytes.min(ample_bytes);
-        let throttle = Arc::clone(&scrubber.throttle);
-        tasks::spawn_on(&runtime, throttle.keep_reserve(checkpoint_bytes, stopping));
+        tasks::spawn_on(&runtime, Arc::clone(&space).keep_reserve(checkpoint_bytes, stopping));
         tasks::spawn_on(&runtime, handle.clone().salvage_when_needed(db_options(config)));
         tasks::spawn_on(&runtime, handle.clone().handle_refusals(refusals));
         tasks::spawn_on(&runtime, handle.clone().monitor_paths());
@@ -291,6 +292,7 @@ impl Node {
             runtime,
             recorder,
             throttle: Arc::clone(&scrubber.throttle),
+            space: Arc::clone(&space),
             foreign_clusters,
             fatal: fatal_sender,
             scrubs,

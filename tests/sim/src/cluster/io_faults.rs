@@ -3,9 +3,22 @@
 //! Members hold the same data, so often all disks fill at once. A node may exit only with an error
 //! that cannot be retried: see [`Sim::failed`].
 
+use engine::{Admission, DbBytes, PendingWrite, SharedSpace, Shortage, WriteError};
 use testing::{IoFault, SimDisk, Stored};
 
 use super::{Happening, Sim};
+
+/// How often a node tries to allocate its reserve.
+const RESERVE_INTERVAL_US: u64 = 1_000_000;
+
+/// A process's shortages, and its reserve. The rules are the node's own.
+#[derive(Debug, Default)]
+pub(super) struct DiskSpace {
+    pub(super) shared: SharedSpace,
+    has_reserve: bool,
+    /// When the process next tries to allocate the reserve.
+    allocates_at_us: u64,
+}
 
 /// What the faults have met.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,6 +29,10 @@ pub(crate) struct IoFaultReport {
     /// Steps that ended while a leader, or a node without a leader, waited for space.
     waiting_leaders: u64,
     waiting_elections: u64,
+    used_reserves: u64,
+    /// Writes that a full leader has delayed, and that it has rejected.
+    delayed_writes: u64,
+    rejected_writes: u64,
 }
 
 impl IoFaultReport {
@@ -25,6 +42,9 @@ impl IoFaultReport {
         self.failed_name_changes += other.failed_name_changes;
         self.waiting_leaders += other.waiting_leaders;
         self.waiting_elections += other.waiting_elections;
+        self.used_reserves += other.used_reserves;
+        self.delayed_writes += other.delayed_writes;
+        self.rejected_writes += other.rejected_writes;
     }
 
     pub(crate) fn assert_exercised(&self, seeds: u64) {
@@ -33,6 +53,11 @@ impl IoFaultReport {
         assert!(self.failed_name_changes > seeds / 20, "and changes of names: {self:?}");
         assert!(self.waiting_leaders > seeds, "leaders waited for space: {self:?}");
         assert!(self.waiting_elections > seeds, "and so did elections: {self:?}");
+        assert!(self.used_reserves > seeds / 4, "reserves were released: {self:?}");
+        assert!(
+            self.delayed_writes > 0 && self.rejected_writes > 0,
+            "writes met a full leader: {self:?}"
+        );
     }
 }
 
@@ -79,13 +104,66 @@ impl Sim {
         }
     }
 
-    /// Tells a core whether its disk is full, and counts the situations in which it is.
+    /// Does what the threads around a core do before each step, and counts the situations in which it waits.
     pub(super) fn report_disk_space(&mut self, node: usize) {
-        let Some(core) = &mut self.nodes[node].core else { return };
+        let it = &mut self.nodes[node];
+        let Some(core) = &mut it.core else { return };
+        let needs_reserve = it.space.shared.observe(core);
+        core.set_full(it.space.shared.get().is_full());
         let is_waiting = core.waits_for_space();
-        crate::scripted::report_disk_space(core);
         let report = &mut self.report.io_faults;
         report.waiting_leaders += u64::from(is_waiting && core.raft().is_leader());
         report.waiting_elections += u64::from(is_waiting && core.raft().leader().is_none());
+        if needs_reserve {
+            self.use_reserve(node);
+        }
+        let it = &mut self.nodes[node];
+        if !it.space.has_reserve && self.now >= it.space.allocates_at_us {
+            it.space.allocates_at_us = self.now + RESERVE_INTERVAL_US;
+            it.space.has_reserve = !it.space.shared.get().is_exhausted() && !it.disk.is_failing();
+            it.space.shared.set(Shortage::Reserve, !it.space.has_reserve);
+        }
+    }
+
+    /// On a copy-on-write file system, or beside another writer, the released space is often not enough.
+    pub(super) fn use_reserve(&mut self, node: usize) {
+        let it = &mut self.nodes[node];
+        if !std::mem::take(&mut it.space.has_reserve) {
+            return;
+        }
+        self.report.io_faults.used_reserves += 1;
+        it.space.shared.set(Shortage::Reserve, true);
+        it.space.allocates_at_us = self.now + self.rng.below(RESERVE_INTERVAL_US);
+        if self.rng.below(3) == 0 {
+            it.disk.end_fault();
+        }
+    }
+
+    /// The error of a leader that has no space for this write. One that must wait is retried, as during
+    /// a transfer.
+    pub(super) fn lack_of_space(
+        &mut self,
+        node: usize,
+        write: &PendingWrite,
+    ) -> Option<WriteError> {
+        let it = &self.nodes[node];
+        let db = it.core.as_ref().filter(|core| core.raft().is_leader())?.db();
+        let report = &mut self.report.io_faults;
+        match it
+            .space
+            .shared
+            .get()
+            .admits(write, DbBytes { size: db.size_bytes(), live: db.live_bytes() })
+        {
+            Admission::Propose => None,
+            Admission::Wait => {
+                report.delayed_writes += 1;
+                Some(WriteError::NotLeader(None))
+            }
+            Admission::Reject => {
+                report.rejected_writes += 1;
+                Some(WriteError::NoSpace)
+            }
+        }
     }
 }

@@ -147,6 +147,7 @@ impl Sim {
         it.config = None;
         it.streams.clear();
         it.processes = engine::ProcessTable::default();
+        it.space = io_faults::DiskSpace::default();
         let mut core = Core::new(parts, core_options);
         // After a restart, the cache is cold.
         if it.lifetime > 1 {
@@ -555,7 +556,11 @@ impl Sim {
             }
             Err(error) => {
                 self.later(10_000, failed);
-                if store::is_no_space(&error) { Ok(()) } else { self.failed(node, &error) }
+                if !store::is_no_space(&error) {
+                    return self.failed(node, &error);
+                }
+                self.nodes[node].space.shared.set(engine::Shortage::Snapshot, true);
+                Ok(())
             }
         }
     }

@@ -279,6 +279,9 @@ impl Sim {
 
     fn propose(&mut self, call: Call, write: PendingWrite) -> Result<(), Violation> {
         let node = call.node;
+        if let Some(error) = self.lack_of_space(node, &write) {
+            return self.after_proposal(call, write, Err(error));
+        }
         let raft = self.core(node).raft();
         let led_term = raft.is_leader().then(|| raft.term().0);
         let step = write

@@ -109,7 +109,7 @@ impl Handle {
                 Ok(Some(pinned)) => {
                     return Ok(Backup::new(self.shared.us.cluster, pinned, &self.stale_view()));
                 }
-                Ok(None) if self.shared.throttle.checkpoint_waits() => {
+                Ok(None) if self.shared.space.get().has(engine::Shortage::Checkpoint) => {
                     return Err(BackupUnavailable::NoSpace);
                 }
                 Ok(None) if Instant::now() >= deadline => return Err(BackupUnavailable::TooSlow),

@@ -33,6 +33,7 @@ pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 
+use super::runtime::disk_space::DiskSpace;
 use super::runtime::foreign_clusters::ForeignClusters;
 use super::runtime::inbox::Inbox;
 use super::runtime::preloads::Preloads;
@@ -104,6 +105,7 @@ pub(super) struct Shared {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: SnapshotReceiver,
     pub(super) throttle: Arc<DiskThrottle>,
+    pub(super) space: Arc<DiskSpace>,
     pub(super) map_max: u64,
     /// The database file.
     pub(super) db: PathBuf,

@@ -156,7 +156,7 @@ impl Handle {
                 Err(why) => {
                     file.is_full = why == PeerError::NoSpace;
                     if file.is_full {
-                        this.shared.throttle.snapshot(false);
+                        this.shared.space.set(engine::Shortage::Snapshot, true);
                     }
                     // Free the space for the log.
                     discard(&*this.shared.disk, &file.path).map_err(IncomingError::Store)?;
@@ -196,7 +196,7 @@ impl Handle {
                 body.put_u64_le(last.index.0);
                 Ok(body.freeze())
             }
-            None if self.shared.throttle.is_exhausted() => Err(PeerError::NoSpace),
+            None if self.shared.space.get().is_exhausted() => Err(PeerError::NoSpace),
             None => {
                 Err(PeerError::Unavailable("the snapshot is older than what this node has".into()))
             }

@@ -11,8 +11,8 @@ use crate::node::clock::wall_ms;
 use crate::node::runtime::status::RoleName;
 use crate::peers;
 use engine::{
-    Attempt, PendingWrite, Reauthorize, Unavailable, WriteError, WriteReceipt, WriteResult,
-    WriteStep, encode_reply,
+    Admission, Attempt, DbBytes, PendingWrite, Reauthorize, Unavailable, WriteError, WriteReceipt,
+    WriteResult, WriteStep, encode_reply,
 };
 use state::{Applied, Request};
 
@@ -213,29 +213,27 @@ impl Handle {
     /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits
     /// instead, so that it does not use up the remaining space.
     async fn wait_for_space(&self, write: &PendingWrite, deadline: Instant) -> WriteResult<()> {
-        while !self.has_space(write) {
-            if self.shared.throttle.must_lead() || Instant::now() >= deadline {
-                return Err(WriteError::NoSpace);
+        loop {
+            match self.admission(write) {
+                Admission::Propose => return Ok(()),
+                Admission::Wait if Instant::now() < deadline => {
+                    tokio::time::sleep(LEADER_POLL).await
+                }
+                Admission::Wait | Admission::Reject => return Err(WriteError::NoSpace),
             }
-            tokio::time::sleep(LEADER_POLL).await;
         }
-        Ok(())
     }
 
-    /// Whether there is disk space for a command. Always true on a follower, which forwards the
-    /// command to a leader that may have space.
-    fn has_space(&self, write: &PendingWrite) -> bool {
-        let throttle = &self.shared.throttle;
-        if write.renewal().is_some() || !throttle.no_space() {
-            return true;
+    fn admission(&self, write: &PendingWrite) -> Admission {
+        let space = self.shared.space.get();
+        if !space.is_full() {
+            return Admission::Propose;
         }
         let status = self.shared.status.borrow();
-        let refuses = if write.grows() {
-            throttle.refuses_growth(status.db_size_bytes, status.db_live_bytes)
-        } else {
-            throttle.is_exhausted()
-        };
-        !refuses || status.role != RoleName::Leader
+        if status.role != RoleName::Leader {
+            return Admission::Propose;
+        }
+        space.admits(write, DbBytes { size: status.db_size_bytes, live: status.db_live_bytes })
     }
 
     /// Proposes a command locally. On the leader, lease renewals are batched into a shared entry.

@@ -1,6 +1,7 @@
 //! Runs the core on real threads and clocks: feeds it tasks and ticks, performs its actions, and
 //! publishes its status. Start reading at `threads.rs`.
 
+pub(super) mod disk_space;
 mod executor;
 pub(super) mod foreign_clusters;
 pub(super) mod inbox;

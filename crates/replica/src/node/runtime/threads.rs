@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
 
+use super::disk_space::DiskSpace;
 use super::executor::{COMMANDS, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
 use super::inbox::Inbox;
@@ -126,6 +127,7 @@ pub(crate) struct Context {
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) recorder: MetricsRecorder,
     pub(crate) throttle: Arc<DiskThrottle>,
+    pub(crate) space: Arc<DiskSpace>,
     pub(crate) foreign_clusters: Arc<ForeignClusters>,
     pub(crate) fatal: FatalSender,
     pub(crate) scrubs: std_mpsc::Sender<ScrubRequest>,
@@ -413,7 +415,7 @@ impl NodeLoop {
         let ticks = self.ticks.take_elapsed(Instant::now(), runner);
         tasks.iter().for_each(|task| self.ticks.note_task(task));
         self.core.set_now(self.clock.now());
-        self.core.set_full(self.context.throttle.no_space());
+        self.core.set_full(self.context.space.get().is_full());
         if ticks > 0 {
             // Before the tick, which may trim the history.
             self.core.limit_history(self.context.settings.refresh());
@@ -425,7 +427,7 @@ impl NodeLoop {
             drop(self.context.scrubs.send(ScrubRequest::End));
         }
         self.core.begin_step(&mut actions)?;
-        self.publish_disk_space();
+        self.context.space.observe(&self.core);
         let syncs = actions.sync.is_some();
         self.update_peers();
         self.perform(&mut actions);
@@ -459,7 +461,7 @@ impl NodeLoop {
         }
         // On a full disk, the sizes in the status admit writes. A tick of writes could otherwise use
         // up the space that deletes need.
-        let has_used_space = actions.measured.applied > 0 && self.context.throttle.no_space();
+        let has_used_space = actions.measured.applied > 0 && self.context.space.get().is_full();
         actions.measured = Measured::default();
         self.publish(is_status_due || has_used_space);
         let remaining = match (actions.again, full) {
@@ -480,14 +482,6 @@ impl NodeLoop {
             self.ended = Some(Ended::Stopped);
         }
         Ok(remaining)
-    }
-
-    /// Publishes the core's disk space state to the other threads.
-    fn publish_disk_space(&self) {
-        let throttle = &self.context.throttle;
-        throttle.spare(!self.core.log().lacks_spare());
-        throttle.core_writes(!self.core.waits_for_space());
-        throttle.lead_although_full(self.core.must_lead_although_full());
     }
 
     /// Passes the tasks of one step to the core, in this order:
@@ -671,10 +665,7 @@ impl NodeLoop {
         if self.core.is_history_short() {
             status.alarms.push(Alarm::HistoryShort);
         }
-        if status.caught_up {
-            self.context.throttle.snapshot(true);
-        }
-        if self.context.throttle.no_space() {
+        if self.context.space.get().is_full() {
             status.alarms.push(Alarm::NoSpace);
         }
         if self.context.foreign_clusters.is_alarm() {
