@@ -1,7 +1,11 @@
-//! Decides when to start a checkpoint, and when applying has to wait for the running one.
+//! Starts checkpoints, decides when applying has to wait for the running one, and lends the last one to backups.
 
-use store::Db;
+use super::Core;
+use crate::archive_log::ArchiveLog;
+use crate::messages::Actions;
+use raft::types::Index;
 use store::disk::map::PAGE;
+use store::{Db, Frozen, PinnedCheckpoint, StoreError};
 
 /// A checkpoint starts early at 1/`CHEAP_PART` of [`Triggers::dirty_bytes`], if it writes at most
 /// `CHEAP_TIMES` times the bytes appended to the log since the last one.
@@ -256,6 +260,53 @@ impl CheckpointScheduler {
     fn is_calm(&self, dirty: u64, idle_ticks: u64) -> bool {
         dirty >= self.triggers.dirty_bytes / CALM_PART
             && idle_ticks > self.triggers.ticks / CALM_PART
+    }
+}
+
+impl<W> Core<W> {
+    /// Would [`Core::checkpoint_when_due`] begin a checkpoint now?
+    pub(super) fn is_checkpoint_due(&self) -> bool {
+        self.checkpoints.is_due(Usage::from(&self.db), self.ticks, self.ticks - self.wrote_at_tick)
+            && !self.is_swapping()
+            && self.arrived.is_none()
+            && self.has_usable_database()
+    }
+
+    pub(super) fn checkpoint_when_due(
+        &mut self,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        let usage = Usage::from(&self.db);
+        if !self.is_checkpoint_due() {
+            self.checkpoints.skip(usage);
+            return Ok(());
+        }
+        self.checkpoints.start(usage, self.ticks, self.db.free_bytes());
+        match self.db.begin_checkpoint()? {
+            Some(job) => actions.checkpoint = Some(job),
+            None => self.checkpoints.finish(),
+        }
+        Ok(())
+    }
+
+    /// Pins the last durable checkpoint if it contains entry `upto`. Otherwise it returns `None`,
+    /// and a new checkpoint is made soon.
+    pub fn pin_for_backup(&mut self, upto: Index) -> Option<PinnedCheckpoint> {
+        if self.db.durable().index < upto || self.is_rebuilding() {
+            self.checkpoints.request();
+            return None;
+        }
+        self.db.pin()
+    }
+
+    /// The newest state, for a reader that takes long. `None` while the database is being rebuilt.
+    pub fn freeze(&mut self) -> Option<Frozen> {
+        (!self.is_rebuilding()).then(|| self.db.freeze())
+    }
+
+    /// Gives the archiver access to the log.
+    pub fn archive_log(&mut self) -> ArchiveLog {
+        self.archive_log.get_or_insert_with(|| ArchiveLog::new(self.reader.clone())).clone()
     }
 }
 

@@ -46,6 +46,13 @@ pub(super) struct Incarnations {
 }
 
 impl<W> Core<W> {
+    /// All members except this node.
+    pub(super) fn others(&self) -> Vec<NodeId> {
+        let mut members = self.raft.membership().members();
+        members.retain(|id| *id != self.us.node);
+        members
+    }
+
     /// The configuration that a change asks for, with the incarnations and addresses known by now.
     pub(super) fn target_of(
         &mut self,

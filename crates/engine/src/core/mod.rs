@@ -31,26 +31,27 @@
 
 mod abandoned;
 mod addresses;
+mod alarms;
 mod apply;
 mod availability;
 mod changes;
 mod checkpoints;
 mod clock;
-mod damage;
+mod cluster_events;
 mod defrag;
 pub(super) mod defrag_job;
+mod digests;
 mod disk_rollback;
 mod displaced;
 pub(super) mod duplicate;
 mod ending;
-mod events;
-mod files;
 mod full_disk;
 mod installation;
 mod invariants;
 mod leadership;
 mod learners;
 mod log_retention;
+mod maintenance;
 mod members;
 pub(super) mod page_job;
 mod page_reads;
@@ -223,6 +224,7 @@ pub struct Core<W> {
     /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
     health: Health,
+    apply_lag: alarms::ApplyLag,
     readiness: Readiness,
     progress: progress::WorkMonitor,
     leadership: leadership::Leadership,
@@ -240,7 +242,7 @@ pub struct Core<W> {
     /// Set when the process must exit.
     ending: Option<ending::Ending>,
     addresses: addresses::Addresses,
-    authors: events::Authors,
+    authors: cluster_events::Authors,
 }
 
 /// The term and time of the last written entry. If the log is empty or that entry is corrupt, the
@@ -277,6 +279,7 @@ impl<W> Core<W> {
             displacement: None,
             amnesia_noted: raft.is_amnesiac(),
             health,
+            apply_lag: alarms::ApplyLag::default(),
             readiness: Readiness::default(),
             progress: progress::WorkMonitor::default(),
             leadership: leadership::Leadership::default(),
@@ -286,7 +289,7 @@ impl<W> Core<W> {
             reports: replaced::Reports::load(&*disk, &db),
             ending: None,
             addresses: addresses::Addresses::default(),
-            authors: events::Authors::default(),
+            authors: cluster_events::Authors::default(),
             incarnations: Incarnations::default(),
             member_rules: rules::MemberRules::new(),
             sweep_state: sweep::SweepState::default(),
@@ -481,11 +484,12 @@ impl<W> Core<W> {
     fn tick(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.ticks += 1;
         self.observe_progress();
+        self.apply_lag.observe(self.applied, self.raft.commit(), self.now.mono_us);
         self.check_health(actions)?;
         self.reclaim_space_when_full(actions)?;
         // The tick may send heartbeats, and a lease is counted from the time when they are sent.
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
-        self.tick_raft(actions)?;
+        self.step_raft(Input::Tick, actions)?;
         // A transfer that has timed out is followed up before new entries arrive. On slow disks, no target
         // could catch up otherwise.
         if self.wants_to_hand_over() {
@@ -701,6 +705,7 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         let mut effects = self.effects.take().unwrap_or_default();
+        let is_tick = matches!(input, Input::Tick);
         self.raft.step(input, &mut effects);
         // A node that forgets its vote could vote twice in one term. So term and vote come first
         // in the batch, and the protocol keeps back what depends on them until they are durable.
@@ -729,7 +734,7 @@ impl<W> Core<W> {
                 let round_trips = self.round_trips.entry(envelope.to).or_default();
                 round_trips.sent((envelope.term, read_seq), self.now.mono_us);
             }
-            let report = self.report_for(&envelope);
+            let report = self.report_for(&envelope, is_tick);
             actions.packets.push(self.outgoing(&envelope, report.as_ref()));
         }
         for to in effects.snapshots.drain(..) {

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use crate::messages::Actions;
-use raft::message::Input;
+use crate::messages::{Actions, SnapshotTransfer};
+use raft::message::{Input, SnapshotMeta};
 use raft::types::{Index, LogId, NodeId};
 use store::StoreError;
 
@@ -72,6 +72,29 @@ impl SnapshotTransfers {
 }
 
 impl<W> Core<W> {
+    /// Sends the last checkpoint to a peer, if the peer may get it and knows its rules.
+    pub(super) fn send_snapshot(
+        &mut self,
+        to: NodeId,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        let knows = self.known_rules(to).unwrap_or_default();
+        let may_send = self.may_send_to(to) && !self.is_rebuilding();
+        let pinned = if may_send { self.db.pin() } else { None };
+        let pinned = pinned.filter(|pinned| pinned.state().rules <= knows);
+        let Some(pinned) = pinned else {
+            self.transfers.end(to);
+            return self.step_raft(Input::SnapshotSent { to, installed: None }, actions);
+        };
+        let state = pinned.state();
+        let membership = self.raft.membership_at(state.applied.index).clone();
+        let meta = SnapshotMeta { last: state.applied, membership };
+        self.transfers.begin(to);
+        self.transfers.ends_with(to, meta.last.index);
+        actions.snapshots.push(SnapshotTransfer { to, term: self.raft.term(), meta, pinned });
+        Ok(())
+    }
+
     /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
     /// far the log could be truncated otherwise.
     pub(super) fn transfers_need(&mut self, droppable: Index) -> Option<Index> {

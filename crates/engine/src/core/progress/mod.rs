@@ -32,7 +32,7 @@ use budget::Budget;
 use followers::Followers;
 use own::OwnWork;
 use pace::{GAIN_US, Pace};
-use raft::message::{Envelope, Input, Message};
+use raft::message::{Envelope, Message};
 use raft::types::{Index, NodeId, Term};
 use store::StoreError;
 use wire::{Maintenance, Report, Resource};
@@ -64,8 +64,6 @@ pub(super) struct WorkMonitor {
     budget: Budget,
     /// The applied index at the end of the second before the last, and of the last.
     applied: [Index; 2],
-    /// Set during a tick, whose heartbeats carry reports. Those of read rounds are too frequent.
-    is_ticking: bool,
     /// The last report of a leader with its term, and whether the next heartbeat reply owes it one.
     leader_report: Option<(Term, Report)>,
     owes_report: bool,
@@ -130,14 +128,6 @@ impl<W> Core<W> {
                 || self.defrag.is_some();
             self.compare_delays(is_saturated || has_long_work);
         }
-    }
-
-    /// Passes a tick to Raft, and adds reports to its heartbeats.
-    pub(super) fn tick_raft(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        self.progress.is_ticking = true;
-        self.step_raft(Input::Tick, actions)?;
-        self.progress.is_ticking = false;
-        Ok(())
     }
 
     /// The last time at which this leader is known to have served. Heartbeats do not prove that for
@@ -206,10 +196,10 @@ impl<W> Core<W> {
         self.raft.leader().is_some_and(|id| self.progress.chosen == Some((self.raft.term(), id)))
     }
 
-    /// The report to send with this message, if any.
-    pub(super) fn report_for(&mut self, envelope: &Envelope) -> Option<Report> {
+    /// The report to send with this message, if any. Only a tick's heartbeats carry one, because those of read rounds are too frequent.
+    pub(super) fn report_for(&mut self, envelope: &Envelope, is_tick: bool) -> Option<Report> {
         let (delay, sync_request) = if matches!(envelope.message, Message::Heartbeat { .. })
-            && self.progress.is_ticking
+            && is_tick
             // An older binary would close the stream, which also carries the notice that it is outdated.
             && self.known_rules(envelope.to).is_some_and(|known| known >= self.floor())
         {

@@ -1,0 +1,320 @@
+//! Detects and repairs local corruption.
+//!
+//! * *Corrupt log entries*: the node still knows their indexes and terms, and requests their frames
+//!   from one peer after the other. The chain of checksums verifies the frames, so any peer will
+//!   do. Until then the protocol knows about the corruption: the node acknowledges and applies
+//!   nothing from the first corrupt entry on, and does not lead.
+//! * *A lost database*: the file is moved away, and the state is rebuilt. If the log reaches back
+//!   to the first entry, it is rebuilt from there, and otherwise from a snapshot of the leader.
+//!   Meanwhile the node appends and votes, because its log is intact, but it answers no reads.
+//! * *A different state*: a node that differs from a majority (`digests.rs`) treats its database as lost.
+//!
+//! A single node has no peer to ask, so there a store error ends the process.
+
+mod scrub;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::Core;
+use super::digests::Digests;
+use super::full_disk::Work;
+use crate::messages::Actions;
+use raft::message::{Input, NodeHealth};
+use raft::types::{EntryKind, Index, NodeId};
+use store::log::frame;
+use store::{StoreError, unless_full};
+use wire::Maintenance;
+
+/// Ticks between two requests for frames.
+const ASK_TICKS: u64 = 10;
+/// Failed requests per peer after which the peers are assumed to have truncated the entries.
+const ASK_ROUNDS: usize = 3;
+/// Ticks between two requests for a whole database.
+const ASK_STATE_TICKS: u64 = 80;
+
+/// Known corruption and the progress of its repair.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    /// The database ends before the first readable entry of the log, so only a snapshot helps.
+    pub(super) stateless: bool,
+    /// The database is being rebuilt. Readers wait until it has applied this entry.
+    pub(super) rebuild_to: Option<Index>,
+    /// Why the database must be quarantined, while there is no disk space for its replacement.
+    condemned: Option<String>,
+    /// The health last reported to Raft.
+    reported: NodeHealth,
+    /// Frames from a peer that wait until the log can be written.
+    frames: Option<Bytes>,
+    /// The last scrub found corruption.
+    pub(super) disk_damage: bool,
+    /// The generation of the database that the scrubber reads. Findings in another one are ignored.
+    scrubbed: u64,
+    /// Entries that are corrupt on the disk and intact in memory. They are written again.
+    rewrite: BTreeSet<Index>,
+    /// From this tick on, the database must be rewritten as soon as no defragmentation is running.
+    pub(super) rewrite_db_at: Option<u64>,
+    /// The tick of the last request for frames.
+    asked_at: u64,
+    /// Counts the requests, so that each one goes to another peer.
+    next_peer: usize,
+    asked_for_state_at: u64,
+    /// Requests for frames since the last useful answer.
+    fruitless_requests: usize,
+    pub(super) digests: Digests,
+}
+
+impl Health {
+    pub(super) fn new(stateless: bool, rebuild_to: Option<Index>) -> Self {
+        Self { stateless, rebuild_to, ..Self::default() }
+    }
+
+    /// Records that a snapshot has replaced the database.
+    pub(super) fn database_installed(&mut self) {
+        self.stateless = false;
+        if self.condemned.take().is_some() {
+            self.digests.clear(); // they would condemn the new database too
+        }
+    }
+}
+
+/// The reason for quarantining a database, as an error.
+pub(super) fn bad_database(what: &'static str, why: String) -> StoreError {
+    StoreError::Corrupt { file: "the database".into(), what, offset: 0, why }
+}
+
+impl<W> Core<W> {
+    /// Repairs what can be repaired now, and reports to the protocol what is still missing. Runs at
+    /// the start and the end of every step.
+    pub(super) fn repair(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.quarantine_condemned(actions)?;
+        self.rewrite_damaged_entries(actions)?;
+        self.repair_from_frames(actions)?;
+        if self.health.stateless && !self.lacks_entries() {
+            self.health.stateless = false; // a peer did have the frames
+        }
+        if self.amnesia_noted && !self.raft.is_amnesiac() {
+            unless_full(self.log.end_amnesia())?;
+            self.amnesia_noted = false;
+        }
+        if self
+            .health
+            .rebuild_to
+            .is_some_and(|goal| self.has_usable_database() && self.applied >= goal)
+        {
+            self.health.rebuild_to = None;
+            self.db.published().withhold(false);
+        }
+        self.report_health(actions)
+    }
+
+    /// Whether entries can be applied to the database.
+    pub(super) fn has_usable_database(&self) -> bool {
+        !self.health.stateless && self.health.condemned.is_none()
+    }
+
+    /// Whether copies of entries can be appended to the log now.
+    fn may_repair_log(&self) -> bool {
+        !self.syncing && !self.log.has_staged() && self.may_try(Work::Repair)
+    }
+
+    /// Repairs the log with the frames that a peer has sent.
+    fn repair_from_frames(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let Some(frames) = self.health.frames.clone() else { return Ok(()) };
+        if !self.may_repair_log() {
+            return Ok(());
+        }
+        let repaired = self.log.repair(&frames);
+        let Some(repaired) = self.attempted(Work::Repair, repaired)? else { return Ok(()) };
+        self.health.frames = None;
+        actions.measured.repaired += repaired;
+        if repaired > 0 {
+            self.health.asked_at = 0; // this peer may have more of the frames
+            self.health.fruitless_requests = 0;
+            self.report_repaired_configs(&frames, actions)?;
+        }
+        Ok(())
+    }
+
+    /// Reports repaired configurations to the protocol. When this node started, the protocol read
+    /// the configurations in the log, except those in corrupt entries. It must know them before
+    /// this node may lead again.
+    fn report_repaired_configs(
+        &mut self,
+        frames: &Bytes,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        for entry in frame::Frames::new(frames).flatten() {
+            let index = entry.id.index;
+            let is_held = self.reader.term_at(index) == Some(entry.id.term);
+            if entry.kind == EntryKind::Config
+                && index > self.raft.applied()
+                && is_held
+                && let Ok(membership) = wire::decode_membership(entry.payload)
+            {
+                self.step_raft(Input::ConfigRepaired { index, membership }, actions)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the next entry to apply is truncated or corrupt.
+    fn lacks_entries(&self) -> bool {
+        let next = self.db.state().applied.index.next();
+        self.log.first() > next || self.damaged_ahead() == Some(next)
+    }
+
+    /// The first entry that is not applied yet and cannot be read.
+    pub(super) fn damaged_ahead(&self) -> Option<Index> {
+        self.log.damaged_from(self.applied.next()).map(|(first, _)| first)
+    }
+
+    /// Reports a change of this node's health to the protocol.
+    pub(super) fn report_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let health = self.node_health();
+        if health == self.health.reported {
+            return Ok(());
+        }
+        self.health.reported = health;
+        self.step_raft(Input::NodeHealth(health), actions)
+    }
+
+    /// Whether this node has lost its database, and its log is empty after a snapshot. As a
+    /// leader it would have nothing to pass on, and no time from which to continue the clock.
+    pub(super) fn has_no_data(&self) -> bool {
+        self.health.stateless && self.raft.last().index < self.log.first()
+    }
+
+    /// Begins the repairs that are due, and requests missing data from the peers. Runs at every
+    /// tick.
+    pub(super) fn check_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        // A single node cannot get its database from a peer, so it continues with what it has.
+        if self.db.is_suspect() && !self.others().is_empty() {
+            let why = bad_database("page", "a read detected corruption".into());
+            self.rebuild_database(why, actions)?;
+        }
+        if self.health.rewrite_db_at.is_some_and(|at| self.ticks >= at) && self.defrag.is_none() {
+            self.health.rewrite_db_at = None;
+            self.begin_defrag(None, actions);
+        }
+        self.request_repairs(actions);
+        Ok(())
+    }
+
+    /// Requests missing frames or a whole database, if enough time has passed since the last
+    /// request.
+    fn request_repairs(&mut self, actions: &mut Actions<W>) {
+        let since = self.ticks - self.health.asked_at.min(self.ticks);
+        if let Some((first, last)) = self.log.damaged()
+            && !self.is_waiting(Work::Repair)
+        {
+            let others = self.others();
+            if since >= ASK_TICKS && !others.is_empty() {
+                self.health.asked_at = self.ticks;
+                self.health.next_peer += 1;
+                self.health.fruitless_requests += 1;
+                let to = others[self.health.next_peer % others.len()];
+                actions.packets.push(self.maintenance_packet(
+                    to,
+                    Maintenance::Fetch { first, last },
+                    Vec::new(),
+                ));
+            }
+        }
+        // If no peer has the next entry any more, all of them have applied and truncated it, so a
+        // snapshot contains it. `self.commit` stops before corrupt entries, so the commit index of
+        // the protocol is used here.
+        let is_stuck = self.applied < self.raft.commit() && self.lacks_entries();
+        if is_stuck && self.health.fruitless_requests >= ASK_ROUNDS * self.others().len() {
+            self.health.stateless = true;
+        }
+        let since = self.ticks - self.health.asked_for_state_at;
+        if self.health.stateless
+            && since >= ASK_STATE_TICKS
+            && let Some(leader) = self.raft.leader().filter(|leader| *leader != self.us.node)
+        {
+            self.health.asked_for_state_at = self.ticks;
+            actions.packets.push(self.maintenance_packet(
+                leader,
+                Maintenance::NeedState,
+                Vec::new(),
+            ));
+        }
+    }
+
+    /// Responds to a peer that asks for the frames of its corrupt entries.
+    pub(super) fn send_frames(
+        &self,
+        to: NodeId,
+        first: Index,
+        last: Index,
+        actions: &mut Actions<W>,
+    ) {
+        if let Some((frames, _)) = self.reader.frames(first, last, self.options.batch_bytes) {
+            actions.packets.push(self.maintenance_packet(to, Maintenance::Frames, frames));
+        }
+    }
+
+    pub(super) fn receive_frames(&mut self, frames: Bytes) {
+        if self.log.damaged().is_some() {
+            self.health.frames = Some(frames);
+        }
+    }
+
+    /// Responds to a peer that has lost its database.
+    pub(super) fn send_state(
+        &mut self,
+        to: NodeId,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        // The last checkpoint may be older than the start of the peer's log.
+        if self.db.durable().index < self.applied {
+            self.checkpoints.request();
+        }
+        if self.raft.is_leader() && self.transfers.begin(to) {
+            return self.send_snapshot(to, actions);
+        }
+        Ok(())
+    }
+
+    /// Moves the database away and begins to rebuild it, because it is corrupt or differs from that
+    /// of a majority.
+    ///
+    /// # Errors
+    /// `why` if there is no peer to rebuild it from; `Io`.
+    pub(super) fn rebuild_database(
+        &mut self,
+        why: StoreError,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        if self.others().is_empty() {
+            return Err(why);
+        }
+        let goal = self.health.rebuild_to.unwrap_or_default().max(self.applied);
+        self.health.rebuild_to = Some(goal);
+        self.db.published().withhold(true);
+        self.health.condemned.get_or_insert_with(|| why.to_string());
+        self.quarantine_condemned(actions)?;
+        self.report_health(actions)
+    }
+
+    /// Replaces a condemned database with an empty one, unless a snapshot is about to replace it.
+    fn quarantine_condemned(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        if self.health.condemned.is_none() || self.is_installing || !self.may_try(Work::Quarantine)
+        {
+            return Ok(());
+        }
+        let moved = self.db.quarantine();
+        let Some(kept_in) = self.attempted(Work::Quarantine, moved)? else { return Ok(()) };
+        let why = self.health.condemned.take().unwrap_or_default();
+        actions.measured.lost_databases.push(format!("{why}; it is kept in {}", kept_in.display()));
+        self.health.stateless = self.log.first() > self.db.state().applied.index.next();
+        if !self.health.stateless {
+            self.applied = self.db.state().applied.index;
+        }
+        (self.health.asked_at, self.health.asked_for_state_at) = (0, 0);
+        self.health.digests.clear();
+        Ok(())
+    }
+}
