@@ -324,7 +324,7 @@ fn first_entry(dir: &Path) -> u64 {
 #[test]
 fn an_import_begins_above_every_revision_that_its_input_names() {
     const AHEAD: u64 = 8_000_000_000_000_000;
-    let key = |name: &str| format!(r#"{{"type":"key","key":"{name}","value":"1""#);
+    let key = |name: &str| format!(r#"{{"key":"{name}","value":"1""#);
     let (a, b) = (key("a"), key("b"));
     let kvs = r#""kvs":[{"key":"YQ==","value":"MQ=="},{"key":"Yg==","value":"MQ=="}]"#;
     // The flag says whether the revision is named before the key `b`.

@@ -197,6 +197,24 @@ fn a_failover_during_an_outage_leaves_no_gap_and_a_lost_cluster_is_restored() {
 }
 
 #[test]
+fn a_copy_from_before_authentication_can_be_read_and_says_so() {
+    let it = Fixture::start(1, "");
+    let open = it.archived(it.put("app/a", "1"));
+    let created = it.ctl(&["token", "create", "admin", "--role=root"], 0);
+    let token =
+        created.split_whitespace().find(|word| word.starts_with("mmapd_")).expect("a token");
+    it.ctl(&["backups", "now", "--token", token], 0);
+    let (output, mut node) = it.restore(&["--revision", &open.to_string()], 0);
+    has(&output, "authentication is disabled, as it was at that point");
+    node.start();
+    assert_eq!(keys(&node, "").len(), 1);
+    wait("the incident", || {
+        let health = node.client().get("/v1/health").ok()?;
+        health.text().contains("access-restored").then_some(())
+    });
+}
+
+#[test]
 fn an_encrypted_archive_restores_and_reverts_to_a_time() {
     let it = Fixture::start(1, &format!("encrypt_to = '{PUBLIC_KEY}'"));
     it.put("app/same", "x");

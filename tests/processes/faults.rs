@@ -129,7 +129,7 @@ impl Alone {
             absent_ticks: 1_000,
             log_max_bytes: 64 << 10,
             page_readers: 32,
-            clock_step_us: 500_000,
+            election_timeout_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: 16 << 10,
             digest_entries: 4096,

@@ -289,7 +289,12 @@ impl<E> Taker<'_, E> {
         self.note_revision(line.mod_revision.as_ref());
         self.note_revision(line.index.max(line.applied_index).map(Value::from).as_ref());
         match line.kind() {
-            Some("key") => self.give(line.exported()?)?,
+            Some("key") => {
+                // This takes the key out of the line, whose kind may depend on it.
+                self.give(line.exported()?)?;
+                check.keys += 1;
+                return Ok(());
+            }
             Some(kind) if line.value.is_some() => {
                 return Err(format!(
                     "the record has a value, but its type is {kind:?}; remove that field"
@@ -682,7 +687,6 @@ struct DumpCheck {
 impl DumpCheck {
     fn see(&mut self, line: Line) {
         match line.kind().unwrap_or_default() {
-            "key" => self.keys += 1,
             "hard_state" | "damaged" => self.has_entries = true,
             "entry" => self.last_entry = line.index.unwrap_or_default(),
             "state" => self.state = Some(line),

@@ -6,7 +6,7 @@ use crate::predecessors::Successors;
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use archiver::{Fault, Record};
-use credentials::auth::RestoredAccess;
+use credentials::auth::{RestoredAccess, UndoneChange};
 use engine::LaterAccounts;
 use replica::node::offline::restore::Draft;
 use replica::node::wall_ms;
@@ -21,8 +21,14 @@ pub(crate) fn withdraw_access(
 ) -> Result<(), StoreError> {
     draft.withdrawal = later.withdraw_from(restored, wall_ms())?;
     draft.details.has_earlier_accounts = true;
-    draft.details.access =
-        RestoredAccess { changes: Vec::new(), is_incomplete: draft.withdrawal.is_incomplete };
+    let open_again = draft.withdrawal.is_open_again.then(|| UndoneChange {
+        what: "authentication is disabled, as it was at that point".into(),
+        command: Some("mmapctl token create admin --role root".into()),
+    });
+    draft.details.access = RestoredAccess {
+        changes: open_again.into_iter().collect(),
+        is_incomplete: draft.withdrawal.is_incomplete,
+    };
     Ok(())
 }
 
@@ -42,7 +48,7 @@ impl Archive<'_> {
             Target::Revision(index) => index < self.last_entry(),
             Target::Time(_) => true,
         };
-        let mut later = LaterAccounts::default();
+        let mut later = LaterAccounts::for_copy();
         if is_earlier {
             self.add_predecessors_accounts(&mut later, target, draft)?;
             self.add_accounts(&mut later, draft)?;

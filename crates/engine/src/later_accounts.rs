@@ -17,6 +17,7 @@ use store::StoreError;
 pub struct LaterAccounts {
     accounts: Vec<Accounts>,
     is_incomplete: bool,
+    is_for_copy: bool,
 }
 
 /// The access of an earlier point that must not return.
@@ -28,9 +29,18 @@ pub struct Withdrawal {
     pub lines: Vec<String>,
     /// Some later changes of the accounts are unknown, so revoked access may remain.
     pub is_incomplete: bool,
+    /// Authentication was enabled later, and is not in this copy.
+    pub is_open_again: bool,
 }
 
 impl LaterAccounts {
+    /// For a copy beside the original. If it has no authentication, it gets none: every credential is
+    /// newer, so nobody could read it.
+    #[must_use]
+    pub fn for_copy() -> Self {
+        Self { is_for_copy: true, ..Self::default() }
+    }
+
     /// `newest` is what can be read of a cluster whose log ends at `last_entry`. Add the newest cluster
     /// last.
     pub fn add(&mut self, newest: Option<&View>, last_entry: u64) -> Result<(), StoreError> {
@@ -50,6 +60,11 @@ impl LaterAccounts {
         for later in &self.accounts {
             narrowed.narrow_to(later);
         }
+        let is_enabled = |accounts: &Accounts| accounts.enabled || accounts.required;
+        let is_open_again = self.is_for_copy && !is_enabled(&earlier) && is_enabled(&narrowed);
+        if is_open_again {
+            (narrowed.enabled, narrowed.required) = (false, false);
+        }
         let mut lines = earlier.describe_withdrawal(&narrowed, &self.accounts, now_ms);
         if let Some(newest) = self.accounts.last() {
             lines.extend(narrowed.describe_lost_extensions(newest, now_ms));
@@ -58,7 +73,7 @@ impl LaterAccounts {
         let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let changed = names.into_iter().filter(|name| old.get(*name) != new.get(*name));
         let rows = changed.map(|name| (name.clone(), new.get(name).cloned())).collect();
-        Ok(Withdrawal { rows, lines, is_incomplete: self.is_incomplete })
+        Ok(Withdrawal { rows, lines, is_incomplete: self.is_incomplete, is_open_again })
     }
 }
 

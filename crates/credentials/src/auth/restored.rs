@@ -1,4 +1,4 @@
-//! The incident `access-restored`: an earlier point may have revived access, because the newest
+//! The incident `access-restored`: an earlier point may have revived access, usually because the newest
 //! accounts were unknown. `withdrawal.rs` removes the access that is known to be revoked.
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ const STORED_BYTES: usize = 256 << 10;
 /// The revocations and rotations that a restore has undone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct RestoredAccess {
-    /// Only a restore or recovery by 0.6.0 to 0.8.0 leaves known changes undone.
+    /// A restored copy may lack authentication. A restore or recovery by 0.6.0 to 0.8.0 also undid revocations.
     pub changes: Vec<UndoneChange>,
     /// Some later changes of the accounts are unknown.
     pub is_incomplete: bool,
