@@ -209,7 +209,7 @@ fn a_copy_from_before_authentication_can_be_read_and_says_so() {
     node.start();
     assert_eq!(keys(&node, "").len(), 1);
     wait("the incident", || {
-        let health = node.client().get("/v1/health").ok()?;
+        let health = node.client().get("/v1/cluster/health").ok()?;
         health.text().contains("access-restored").then_some(())
     });
 }
