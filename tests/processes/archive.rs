@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use crate::support::process::{Cluster, Node, free_port, stays, wait};
-use crate::support::programs::{code_and_text, copy_dir, mmapd};
+use crate::support::programs::{code_and_text, copy_dir, mmapctl, mmapd};
 use api::moment;
 use replica::node::wall_ms;
 
@@ -200,9 +200,11 @@ fn a_failover_during_an_outage_leaves_no_gap_and_a_lost_cluster_is_restored() {
 fn a_copy_from_before_authentication_can_be_read_and_says_so() {
     let it = Fixture::start(1, "");
     let open = it.archived(it.put("app/a", "1"));
-    let created = it.ctl(&["token", "create", "admin", "--role=root"], 0);
+    let (_, created) =
+        code_and_text(mmapctl(it.node().addr).args(["token", "create", "admin", "--role=root"]));
     let token =
         created.split_whitespace().find(|word| word.starts_with("mmapd_")).expect("a token");
+    it.ctl(&["auth", "enable"], 0);
     it.ctl(&["backups", "now", "--token", token], 0);
     let (output, mut node) = it.restore(&["--revision", &open.to_string()], 0);
     has(&output, "authentication is disabled, as it was at that point");

@@ -374,8 +374,8 @@ fn verify_restores_what_the_cluster_reports_and_leaves_nothing_behind() {
     has(&verify(&it, &unused, &[&cluster], 2).1, "--identity");
 
     let saved = ctl_with_s3(&it, &unused, &["backup", "now", &cluster]).output().expect("it runs");
-    has(&String::from_utf8_lossy(&saved.stderr), "use `mmapctl backups now`");
-    assert!(saved.status.success() && it.dir.path().join("now").exists());
+    has(&String::from_utf8_lossy(&saved.stderr), "run `mmapctl backups now`");
+    assert!(!saved.status.success() && !it.dir.path().join("now").exists());
 
     // The cluster has not noticed yet that the newest segment is gone.
     let mut status = it.until("the status", |_| true);

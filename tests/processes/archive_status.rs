@@ -168,10 +168,10 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
     has(&it.ctl(&["backups", "now"], 1), "disabled");
 
     // Each node has its own working directory.
-    let unshared = it.ctl(&["settings", "set", "backup.url", "local"], 1);
+    let unshared = it.ctl(&["settings", "set", "backup.url", "/proc/self/cwd/local"], 1);
     has(&unshared, "node 2: it does not find the object that node 1 wrote");
     has(&unshared, "node 3: ");
-    has(&it.ctl(&["settings", "set", "backup.url", "nas:/backups"], 1), "node 1: ");
+    has(&it.ctl(&["settings", "set", "backup.url", "nas:/backups"], 2), "a relative path");
     assert!(!it.cluster.nodes[0].dir.join("nas:").exists());
     assert!(
         !it.ctl(&["backups", "enable", &it.url, "--encrypt-to", PRIVATE_KEY], 1)

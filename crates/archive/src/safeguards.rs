@@ -23,7 +23,7 @@ pub(crate) fn withdraw_access(
     draft.details.has_earlier_accounts = true;
     let open_again = draft.withdrawal.is_open_again.then(|| UndoneChange {
         what: "authentication is disabled, as it was at that point".into(),
-        command: Some("mmapctl token create admin --role root".into()),
+        command: Some("mmapctl auth enable".into()),
     });
     draft.details.access = RestoredAccess {
         changes: open_again.into_iter().collect(),

@@ -33,7 +33,7 @@ pub(crate) async fn record_restore(context: RequestContext) {
     .await;
 
     let access = &details.access;
-    if details.is_recovery && !access.is_empty() {
+    if !access.is_empty() {
         let detail = summary(access);
         record_once(&context, ACCESS_RECORDED, event(EventKind::AccessRestored, detail), |rows| {
             let mut open = RestoredAccess::decode(rows.get(RESTORED_ACCESS).map(|row| &row[..]));
@@ -47,7 +47,7 @@ pub(crate) async fn record_restore(context: RequestContext) {
 
 /// What callers without `operate` learn.
 pub(crate) fn summary(access: &RestoredAccess) -> String {
-    let known = format!("revocations and rotations that were undone: {}", access.changes.len());
+    let known = format!("protections that were undone: {}", access.changes.len());
     match (access.changes.is_empty(), access.is_incomplete) {
         (true, true) => RestoredAccess::INCOMPLETE.into(),
         (false, true) => format!("{known}; {}", RestoredAccess::INCOMPLETE),

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
-use super::support::process::{Cluster, wait};
+use super::support::process::{Cluster, wait, wait_for_newest_rules};
 use super::support::timing::no_pauses;
 use super::terminal::terminal_command;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, UNAVAILABLE, USAGE};
@@ -319,8 +319,8 @@ fn a_failed_release_does_not_wait_for_the_lease() {
 }
 
 #[test]
-fn etcds_holder_is_reported_or_awaited() {
-    let (_cluster, ctl, dir) = setup();
+fn etcds_holder_is_awaited() {
+    let (cluster, ctl, dir) = setup();
     let dir = dir.path();
     let run = |option| ctl.fails(&["lock", "run", "jobs", "--wait=0", option, "--", "true"]);
     ctl.says(&["put", "jobs/last", "1"]);
@@ -330,8 +330,17 @@ fn etcds_holder_is_reported_or_awaited() {
     ctl.says(&["del", "jobs/last"]);
 
     ctl.says(&["lease", "grant", "1h", "--id=255"]);
-    ctl.says(&["put", "jobs/ff", "rival", "--lease=255"]);
-    wait("the warning", || run("--ttl=1h").1.contains("pass --etcd").then_some(()));
+    wait_for_newest_rules(cluster.nodes[0].addr, "");
+    // The name is `jobs` in base64.
+    let rival = cluster.nodes[0].client().ask(
+        "POST",
+        "/v3/lock/lock",
+        &[],
+        br#"{"name":"am9icw==","lease":255}"#,
+    );
+    assert_eq!(rival.expect("a response").status, 200);
+    let (code, why) = run("--ttl=1h");
+    assert!(code == PRECONDITION && why.contains("an etcd client holds"), "{why}");
     assert_eq!(run("--etcd").0, PRECONDITION);
     let child = std::thread::scope(|scope| {
         let waiter = scope.spawn(|| under_lock(&ctl, dir, &["--etcd", "--wait=1h"], WORKER));

@@ -272,6 +272,8 @@ fn points_from_before_a_recovery_are_found_in_the_predecessors_archive() {
     );
     assert_eq!(site.ok("mmapctl get order"), "mistake");
     assert_has(&site.output(0), &[r#"token "contractor" is expired"#]);
+    // A write before the first full backup has no history in the archive.
+    site.ok("mmapctl backups now");
     archive(&site, "third");
     // The second cluster was discarded as a whole.
     let history = site.json("mmapctl history order --from archive");

@@ -40,7 +40,7 @@ pub struct RestoreDetails {
     /// The accounts are those of an earlier point, without the access that was revoked since.
     pub has_earlier_accounts: bool,
     pub access: RestoredAccess,
-    /// Only a recovery reports `access` as an incident.
+    /// The cluster replaces its source, instead of being a copy of it.
     pub is_recovery: bool,
     /// The value of `cluster.recover` that was carried out.
     pub recover_setting: Option<String>,

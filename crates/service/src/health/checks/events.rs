@@ -34,12 +34,12 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
 fn name_restored_access(recovery: &RecoveryFacts, found: &mut Findings) -> String {
     let RecoveryFacts { access, may_name, .. } = recovery;
     for change in access.changes.iter().filter(|_| *may_name) {
-        let observed = format!("After the recovery, {}.", change.what);
+        let observed = format!("In the restored data, {}.", change.what);
         found.add(Failure, ACCESS_RESTORED, None, observed).command.clone_from(&change.command);
     }
     let has_hidden_names = !may_name && !access.changes.is_empty();
     format!(
-        "A recovery went back to earlier accounts: {}. {}Repeat the revocations that still apply, \
+        "The cluster went back to earlier accounts: {}. {}Repeat the revocations that still apply, \
          then acknowledge the event.",
         crate::incidents::summary(access),
         if has_hidden_names { "Callers with `operate` see their names. " } else { "" }
