@@ -62,6 +62,7 @@ mod replaced;
 mod replicate;
 mod round_trips;
 mod rules;
+mod scrub;
 mod silence;
 mod snapshot_transfers;
 pub(super) mod sweep;

@@ -11,8 +11,6 @@
 //!
 //! A single node has no peer to ask, so there a store error ends the process.
 
-mod scrub;
-
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -50,9 +48,9 @@ pub(super) struct Health {
     /// The last scrub found corruption.
     pub(super) disk_damage: bool,
     /// The generation of the database that the scrubber reads. Findings in another one are ignored.
-    scrubbed: u64,
+    pub(super) scrubbed: u64,
     /// Entries that are corrupt on the disk and intact in memory. They are written again.
-    rewrite: BTreeSet<Index>,
+    pub(super) rewrite: BTreeSet<Index>,
     /// From this tick on, the database must be rewritten as soon as no defragmentation is running.
     pub(super) rewrite_db_at: Option<u64>,
     /// The tick of the last request for frames.
@@ -115,7 +113,7 @@ impl<W> Core<W> {
     }
 
     /// Whether copies of entries can be appended to the log now.
-    fn may_repair_log(&self) -> bool {
+    pub(super) fn may_repair_log(&self) -> bool {
         !self.syncing && !self.log.has_staged() && self.may_try(Work::Repair)
     }
 

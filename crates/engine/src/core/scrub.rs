@@ -8,21 +8,21 @@
 //! * *A meta page*: the other meta page is intact, and the next checkpoint but one overwrites the
 //!   corrupt one.
 
-use super::bad_database;
-use crate::core::Core;
-use crate::core::full_disk::Work;
+use super::Core;
+use super::full_disk::Work;
+use super::repair::bad_database;
 use crate::messages::Actions;
 use raft::types::Index;
 use store::{Finding, Scrub, StoreError};
 
 impl<W> Core<W> {
     /// Gives the scrubber the log and the database to verify.
-    pub(in crate::core) fn begin_scrub(&mut self, actions: &mut Actions<W>) {
+    pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) {
         self.health.scrubbed = self.db.generation();
         actions.scrub = Some(Scrub::new(&self.log, &self.db));
     }
 
-    pub(in crate::core) fn handle_finding(&mut self, finding: &Finding) {
+    pub(super) fn handle_finding(&mut self, finding: &Finding) {
         self.health.disk_damage = true;
         match finding {
             Finding::Log { first, last, .. } => {
@@ -52,7 +52,7 @@ impl<W> Core<W> {
     }
 
     /// Handles a failed rewrite of the database: the copy in memory is corrupt too.
-    pub(in crate::core) fn cannot_rewrite(
+    pub(super) fn cannot_rewrite(
         &mut self,
         why: String,
         actions: &mut Actions<W>,
