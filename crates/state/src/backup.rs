@@ -207,32 +207,33 @@ pub fn drop_row(db: &mut Db, table: Table, name: &str) -> Result<bool, StoreErro
 
 /// Stores [`View::ancestors`]. Call it after [`drop_archive`] or [`restart_archive`].
 pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), StoreError> {
-    if db.state().rules < rules::ARCHIVE_RECORD {
-        return Ok(());
-    }
-    let row = encode_entries(ancestors.iter().map(|it| (it.cluster, it.index)));
-    let revision = db.state().revision;
-    let mut txn = db.begin();
-    let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
-    state.add_row(Table::Archive, ANCESTORS, &row)?;
+    let mut rows =
+        vec![(ANCESTORS, encode_entries(ancestors.iter().map(|it| (it.cluster, it.index))))];
     let replaced = ancestors.iter().take(ANCESTORS_MAX).map_while(|it| it.replaced_ms);
-    let row: Vec<u8> = replaced.flat_map(u64::to_le_bytes).collect();
-    if !row.is_empty() {
-        state.add_row(Table::Archive, REPLACED, &row)?;
+    let replaced: Vec<u8> = replaced.flat_map(u64::to_le_bytes).collect();
+    if !replaced.is_empty() {
+        rows.push((REPLACED, replaced));
     }
-    txn.commit().map(drop)
+    add_archive_rows(db, &rows)
 }
 
 /// Stores [`View::origins`]. Call it after [`drop_archive`] or [`restart_archive`].
 pub fn record_origins(db: &mut Db, origins: &[Origin]) -> Result<(), StoreError> {
+    let row = encode_entries(origins.iter().map(|it| (it.cluster, it.index)));
+    add_archive_rows(db, &[(ORIGINS, row)])
+}
+
+/// Does nothing under rules that have no [`Table::Archive`].
+fn add_archive_rows(db: &mut Db, rows: &[(&[u8], Vec<u8>)]) -> Result<(), StoreError> {
     if db.state().rules < rules::ARCHIVE_RECORD {
         return Ok(());
     }
-    let row = encode_entries(origins.iter().map(|it| (it.cluster, it.index)));
     let revision = db.state().revision;
     let mut txn = db.begin();
     let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
-    state.add_row(Table::Archive, ORIGINS, &row)?;
+    for (name, row) in rows {
+        state.add_row(Table::Archive, name, row)?;
+    }
     txn.commit().map(drop)
 }
 
