@@ -60,8 +60,9 @@ impl LaterAccounts {
         for later in &self.accounts {
             narrowed.narrow_to(later);
         }
-        let is_enabled = |accounts: &Accounts| accounts.enabled || accounts.required;
-        let is_open_again = self.is_for_copy && !is_enabled(&earlier) && is_enabled(&narrowed);
+        let is_open_again = self.is_for_copy
+            && !earlier.requires_authentication()
+            && narrowed.requires_authentication();
         if is_open_again {
             (narrowed.enabled, narrowed.required) = (false, false);
         }

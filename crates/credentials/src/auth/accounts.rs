@@ -184,6 +184,12 @@ pub struct Accounts {
 }
 
 impl Accounts {
+    /// Whether clients must authenticate, because of `auth enable` or the members' settings.
+    #[must_use]
+    pub fn requires_authentication(&self) -> bool {
+        self.enabled || self.required
+    }
+
     pub(super) fn contains(&self, kind: Kind, name: &str) -> bool {
         match kind {
             Kind::User => self.users.contains_key(name),

@@ -122,12 +122,12 @@ impl Accounts {
             }
             add(Kind::Binding, name, describe_grants(&binding.account(), &after.account()));
         }
-        let is_enabled = |it: &Self| it.enabled || it.required;
-        if is_enabled(narrowed) && !is_enabled(self) {
+        if narrowed.requires_authentication() && !self.requires_authentication() {
             lines.push("authentication stays enabled".into());
         }
         if !narrowed.has_administrator(true, now_ms)
-            && (self.has_administrator(true, now_ms) || is_enabled(narrowed) != is_enabled(self))
+            && (self.has_administrator(true, now_ms)
+                || narrowed.requires_authentication() != self.requires_authentication())
         {
             lines.push(NO_ADMINISTRATOR.into());
         }
