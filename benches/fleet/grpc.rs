@@ -10,12 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd::messages::{
+use etcd_proto::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LockRequest, LockResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use etcd::{Codec, Message};
+use etcd_proto::{Codec, Message};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use rustls::client::Resumption;

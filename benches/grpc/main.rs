@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use allocator as _;
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
-use etcd::messages::{
+use etcd_proto::messages::{
     Compare, CompareResult, CompareTarget, LeaseGrantRequest, LeaseGrantResponse,
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
-use etcd::{Codec, Message};
+use etcd_proto::{Codec, Message};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use pipeline::{Pace, Pipeline};

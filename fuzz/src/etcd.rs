@@ -2,8 +2,8 @@
 //! connection does not depend on how its bytes arrive.
 
 use bytes::Bytes;
-use etcd::messages::{MemberAddRequest, TxnRequest, WatchRequest};
-use etcd::{AuthorityRepair, Codec, Message};
+use etcd_proto::messages::{MemberAddRequest, TxnRequest, WatchRequest};
+use etcd_proto::{AuthorityRepair, Codec, Message};
 
 const CODECS: [Codec; 2] = [Codec::Grpc, Codec::Json];
 

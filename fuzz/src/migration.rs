@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::io::Cursor;
 
-use etcd::bolt;
-use etcd::snapshot::Snapshot;
-use etcd::wal::RestoredCluster;
+use etcd_proto::bolt;
+use etcd_proto::snapshot::Snapshot;
+use etcd_proto::wal::RestoredCluster;
 
 /// One input.
 pub fn run(data: &[u8]) {

@@ -1,7 +1,7 @@
 //! etcd's calls with one answer: what they share with REST, and what they refuse.
 //! `tests/etcd/same_answers.py` compares their results with those of etcd.
 
-use etcd::messages::{
+use etcd_proto::messages::{
     AuthenticateRequest, AuthenticateResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,
     PutResponse, ServingStatus, SnapshotRequest, SnapshotResponse,
 };

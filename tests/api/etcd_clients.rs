@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use etcd::Codec;
-use etcd::messages::{
+use etcd_proto::Codec;
+use etcd_proto::messages::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, WatchRequest, WatchResponse,
 };
@@ -129,7 +129,7 @@ fn a_repeated_lease_is_renewed_once_in_an_entry() {
 }
 
 #[expect(clippy::big_endian_bytes, reason = "gRPC has its lengths in that order")]
-fn gzipped(message: &dyn etcd::Message) -> Bytes {
+fn gzipped(message: &dyn etcd_proto::Message) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(&Codec::Grpc.encode(message)[5..]).expect("memory");
     let packed = encoder.finish().expect("memory");

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use etcd::messages::{
+use etcd_proto::messages::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, LockRequest, LockResponse, ProclaimRequest, ProclaimResponse,
     SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse,
 };
-use etcd::reflection::{ServerReflectionRequest, ServerReflectionResponse};
+use etcd_proto::reflection::{ServerReflectionRequest, ServerReflectionResponse};
 use replica::node::backup::BackupReader;
 use serde_json::{Value, json};
 use settings::Config;

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd::messages::PutResponse;
+use etcd_proto::messages::PutResponse;
 use h2::Reason;
 use settings::Config;
 

@@ -1,6 +1,6 @@
 //! A request on an open connection gets the verdict that it would get on a new one, in both APIs.
 
-use etcd::messages::{RangeRequest, RangeResponse};
+use etcd_proto::messages::{RangeRequest, RangeResponse};
 use serde_json::{Value, json};
 use settings::Config;
 use testing::jwt::SIGNERS;

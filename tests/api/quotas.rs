@@ -1,7 +1,7 @@
 //! Storage and rate quotas, through both APIs.
 
 use credentials::auth::{AuthStore, SharedAuthStore};
-use etcd::messages::{PutRequest, PutResponse, RangeResponse};
+use etcd_proto::messages::{PutRequest, PutResponse, RangeResponse};
 use serde_json::{Value, json};
 use settings::Config;
 

@@ -1,6 +1,6 @@
 //! etcd 3.7's `RangeStream`.
 
-use etcd::messages::{RangeRequest, RangeResponse, RangeStreamResponse};
+use etcd_proto::messages::{RangeRequest, RangeResponse, RangeStreamResponse};
 use serde_json::{Value, json};
 use settings::Config;
 use testing::Rng;

@@ -1,6 +1,6 @@
 //! Folder sizes, and the busiest callers and prefixes.
 
-use etcd::messages::{RangeRequest, RangeResponse};
+use etcd_proto::messages::{RangeRequest, RangeResponse};
 use serde_json::{Value, json};
 
 use super::quotas::Teams;

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use credentials::auth::Hash;
-use etcd::messages::RangeResponse;
+use etcd_proto::messages::RangeResponse;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testing::jwt::SIGNERS;

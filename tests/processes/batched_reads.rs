@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use axum::http::Request;
 use bytes::Bytes;
-use etcd::Codec;
-use etcd::messages::{RangeRequest, RangeResponse};
+use etcd_proto::Codec;
+use etcd_proto::messages::{RangeRequest, RangeResponse};
 use serde_json::{Value, json};
 
 use crate::accounts::{ask, ok, set_tokens};

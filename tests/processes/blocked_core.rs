@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use etcd::messages::{WatchRequest, WatchResponse};
+use etcd_proto::messages::{WatchRequest, WatchResponse};
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Read as _};
 
-use etcd::messages::{
+use etcd_proto::messages::{
     HashKVRequest, HashKVResponse, RangeResponse, SnapshotRequest, SnapshotResponse,
 };
 use rustix::fs::{Advice, fadvise};

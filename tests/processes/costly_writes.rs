@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::thread;
 
-use etcd::messages::{TxnRequest, TxnResponse};
+use etcd_proto::messages::{TxnRequest, TxnResponse};
 use serde_json::{Value, json};
 
 use crate::accounts::with_gated_follower;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use etcd::messages::{WatchRequest, WatchResponse};
+use etcd_proto::messages::{WatchRequest, WatchResponse};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@
 
 use std::thread;
 
-use etcd::messages::{
+use etcd_proto::messages::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SnapshotRequest,
     WatchRequest, WatchResponse,
 };

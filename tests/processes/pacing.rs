@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd::messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use etcd_proto::messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 use crate::support::etcd::Http2;
 use crate::support::process::{Client, Cluster, Node, metric, stays, wait};

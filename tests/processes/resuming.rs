@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use etcd::messages::{WatchRequest, WatchResponse};
+use etcd_proto::messages::{WatchRequest, WatchResponse};
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use bytes::Bytes;
-use etcd::reflection::{DescriptorProto, ServerReflectionRequest, ServerReflectionResponse};
+use etcd_proto::reflection::{DescriptorProto, ServerReflectionRequest, ServerReflectionResponse};
 
 use crate::support::etcd::Http2;
 use crate::support::process::Node;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use etcd::messages::{SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse};
+use etcd_proto::messages::{SnapshotRequest, SnapshotResponse, WatchRequest, WatchResponse};
 use replica::node::backup::BackupReader;
 use serde_json::{Value as Json, json};
 

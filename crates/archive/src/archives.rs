@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::replay::Target;
 use crate::restore::Archive;
 use crate::source::{Report, Source};
-use archiver::lineage::{self, Choice, Summary};
+use archive_engine::lineage::{self, Choice, Summary};
 
 #[derive(Debug)]
 pub(crate) struct Archives<'a> {

@@ -8,7 +8,7 @@ use crate::recovery::{ArchiveUrl, FoundArchive, Growth, Inputs, Plan, PlanError,
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use crate::source::{Progress, Report};
-use archiver::lineage;
+use archive_engine::lineage;
 use replica::node::DataDir;
 use replica::node::offline::Survey;
 use replica::node::offline::restore::{DEFAULT_BUMP, Draft, draft_recovery, restore};

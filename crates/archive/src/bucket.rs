@@ -12,8 +12,8 @@ use tokio::runtime::{Builder, Runtime};
 use crate::cloud;
 use crate::destination::{Destination, Service};
 use crate::directory::Directory;
-use archiver::inventory::Listed;
-use archiver::{Fault, layout};
+use archive_engine::inventory::Listed;
+use archive_engine::{Fault, layout};
 use raft::types::ClusterId;
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.

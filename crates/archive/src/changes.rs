@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::replay::{Point, Replay, Target};
 use crate::restore::{Archive, Base};
 use crate::source::Progress;
-use archiver::Fault;
+use archive_engine::Fault;
 use raft::types::ClusterId;
 use replica::node::offline::restore::Draft;
 use state::{ChangePosition, KeyRange};

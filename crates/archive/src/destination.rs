@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use crate::cloud::{Access, Lookup, Provider, nonempty};
-use archiver::Fault;
+use archive_engine::Fault;
 use settings::Config;
 use settings::cluster::Stored;
 use state::backup::ACCESS_SETTINGS;

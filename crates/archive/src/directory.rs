@@ -17,8 +17,8 @@ use rustix::io::Errno;
 use rustix::process::umask;
 
 use crate::limits::{STALL, buffer_for, time_to_drain};
-use archiver::Fault;
-use archiver::inventory::Listed;
+use archive_engine::Fault;
+use archive_engine::inventory::Listed;
 use files::Draft;
 use replica::tasks;
 use store::disk::give_to_folder;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use api::text::{credentials, read_text};
-use archiver::Fault;
-use archiver::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
+use archive_engine::Fault;
+use archive_engine::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 

@@ -1,7 +1,7 @@
 //! Why a restore from an archive failed, and which other point the operator can choose.
 
 use crate::replay::Point;
-use archiver::Fault;
+use archive_engine::Fault;
 use replica::node::offline::restore::RestoreError;
 use store::StoreError;
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use archiver::inventory::Inventory;
-use archiver::layout::Segment;
+use archive_engine::inventory::Inventory;
+use archive_engine::layout::Segment;
 use store::Entry;
 use store::log::frame::Frames;
 
@@ -69,7 +69,7 @@ impl<'a> Forks<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use archiver::layout::name;
+    use archive_engine::layout::name;
     use raft::types::{EntryKind, Index, LogId, Term};
 
     /// Entries `first` to `last` of a history. Those after entry 10 depend on `branch`.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `destination`, `bucket`, `directory`, `cloud` | validate a location, and read and write its objects |
 //! | `encryption`, `parts` | the contents of objects |
-//! | `node` | runs the crate `archiver` on a node, tests new destinations, and predicts a restore |
+//! | `node` | runs the crate `archive-engine` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
 //! | `changes`, `change_reader` | list the changes of a key range during a replay |
 //! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
@@ -40,14 +40,14 @@ mod restore;
 mod safeguards;
 mod source;
 
-pub use archiver::witness::ReportedClusters;
-pub use archiver::{Fault, Record, layout};
+pub use archive_engine::witness::ReportedClusters;
+pub use archive_engine::{Fault, Record, layout};
 pub use automatic::{draft_successor, prepare_bootstrap};
 pub use change_reader::Visitor;
 pub use changes::Replayed;
 pub use destination::Destination;
 pub use error::{Error, Remedy, Selector};
-pub use node::{Archiver, Probe, check_settings, is_location};
+pub use node::{BackupThreads, Probe, check_settings, is_location};
 pub use replay::{Point, Target};
 pub use restore::{Archive, Reached};
 pub use source::Progress;

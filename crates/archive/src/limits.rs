@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archiver::{Fault, layout};
+use archive_engine::{Fault, layout};
 
 /// How long an operation may make no progress.
 pub(crate) const STALL: Duration = Duration::from_secs(30);

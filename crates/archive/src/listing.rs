@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clocks::{NEVER, Taken, Upload, is_ahead};
 use crate::replay::Target;
-use archiver::inventory::{Full, Inventory, Listed};
-use archiver::layout::{Segment, index_in};
+use archive_engine::inventory::{Full, Inventory, Listed};
+use archive_engine::layout::{Segment, index_in};
 use state::is_stamped_after;
 
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
 
-use archiver::Fault;
-use archiver::inventory::Full;
+use archive_engine::Fault;
+use archive_engine::inventory::Full;
 use replica::node::backup::{BackupError, BackupReader};
 
 pub(crate) struct Parts<F> {

@@ -8,9 +8,9 @@ use crate::listing::Listing;
 use crate::replay::Target;
 use crate::restore::Archive;
 use crate::source::Source;
-use archiver::Fault;
-use archiver::layout::{Manifest, Predecessor};
-use archiver::lineage::{Summary, successors};
+use archive_engine::Fault;
+use archive_engine::layout::{Manifest, Predecessor};
+use archive_engine::lineage::{Summary, successors};
 use raft::types::ClusterId;
 
 /// The archives of the clusters that have taken a cluster's place.

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::predecessors::Successors;
 use crate::replay::{Point, Target};
 use crate::restore::Archive;
-use archiver::{Fault, Record};
+use archive_engine::{Fault, Record};
 use credentials::auth::{RestoredAccess, UndoneChange};
 use engine::LaterAccounts;
 use replica::node::offline::restore::Draft;
@@ -34,8 +34,10 @@ pub(crate) fn withdraw_access(
 
 /// The record that keeps a new cluster's backups encrypted, wherever they go.
 pub(crate) fn inherited_recipients(view: &View) -> Result<Option<Vec<u8>>, Error> {
-    let target =
-        archiver::Target { recipients: Record::of(view)?.target.recipients, ..Default::default() };
+    let target = archive_engine::Target {
+        recipients: Record::of(view)?.target.recipients,
+        ..Default::default()
+    };
     Ok((!target.recipients.is_empty()).then(|| Record::inherited(target, None).encode()))
 }
 

@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 
 use crate::bucket::{Bucket, runtime};
 use crate::limits::Budget;
-use archiver::Fault;
-use archiver::inventory::Listed;
+use archive_engine::Fault;
+use archive_engine::inventory::Listed;
 use replica::tasks;
 
 const AHEAD_OBJECTS: usize = 64;

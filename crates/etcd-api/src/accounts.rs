@@ -12,7 +12,7 @@ use credentials::auth::{
     Account, AccountError, Accounts, AuthStore, Caller, Kind, PasswordHash, Permission, ROOT,
     Right, Verb,
 };
-use etcd::messages::{self as pb, PermissionType};
+use etcd_proto::messages::{self as pb, PermissionType};
 use service::ApiError;
 use service::accounts::{self, Administration};
 use state::KeyRange;

@@ -7,7 +7,7 @@ use super::accounts::{Rejection, precondition};
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Code, Error, Result};
 use credentials::auth::{Permission, ROOT, Verb};
-use etcd::messages as pb;
+use etcd_proto::messages as pb;
 use mmapd_http::request::policy::{Audience, Policy};
 use service::ApiError;
 use service::accounts::{self, Administration};

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
-use etcd::messages::ResponseHeader;
-use etcd::{Codec, Message};
+use etcd_proto::messages::ResponseHeader;
+use etcd_proto::{Codec, Message};
 use mmapd_http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, Unanswered};
 use replica::node::{Consistency, ReadError};
 use replica::repoll::when_woken;

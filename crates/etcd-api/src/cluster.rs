@@ -7,7 +7,7 @@ use super::error::{
 };
 use api::answers::ClusterBody;
 use credentials::auth::{Permission, Verb};
-use etcd::messages::{
+use etcd_proto::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse,

@@ -8,7 +8,7 @@ use super::kv::{key_range, key_value, put_step};
 use super::lock::{acquire, first, oldest, queue};
 use super::streams::Replies;
 use super::watcher::Watcher;
-use etcd::messages::{
+use etcd_proto::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, PutRequest, ResignRequest, ResignResponse, ResponseHeader,
 };

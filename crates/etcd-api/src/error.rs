@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
 use api::answers::Problem;
-use etcd::Malformed;
+use etcd_proto::Malformed;
 use mmapd_http::grpc::{GRPC, GRPC_STATUS};
 use mmapd_http::request::layer::NoCredentials;
 use mmapd_http::request::problem::ToProblem;

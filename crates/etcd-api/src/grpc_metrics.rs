@@ -12,7 +12,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
-use etcd::reflection::Method;
+use etcd_proto::reflection::Method;
 use mmapd_http::connection::{Endpoint, ResponseFuture};
 use mmapd_http::grpc::GRPC_STATUS;
 use telemetry::metrics::etcd::GrpcSeries;

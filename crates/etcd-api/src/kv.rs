@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::call::{Call, Reply, SHORT, given, oldest, readable};
 use super::error::{COMPACTED, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
 use credentials::auth::{Permission, Verb};
-use etcd::messages::{
+use etcd_proto::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
 };

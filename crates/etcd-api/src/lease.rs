@@ -7,7 +7,7 @@ use super::error::{Result, TTL_TOO_LARGE};
 use super::streams::{Replies, Requests};
 use api::encoding::EXACT_MAX;
 use credentials::auth::{Permission, Verb};
-use etcd::messages::{
+use etcd_proto::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,

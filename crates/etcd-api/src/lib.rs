@@ -33,7 +33,7 @@ pub use accounts::right_of;
 use call::Call;
 use credentials::auth::{Permission, Verb};
 use error::Result;
-use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
+use etcd_proto::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
 use mmapd_http::connection::{BatchRoute, Endpoint};
 use mmapd_http::request::policy::Audience;
 use rpc::Kind::{Other, Read, Release, Write};

@@ -12,7 +12,7 @@ use super::error::{Result, SESSION_EXPIRED};
 use super::kv::{key_range, put_step};
 use super::lease::granted;
 use super::watcher::Watcher;
-use etcd::messages::{
+use etcd_proto::messages::{
     LeaderKey, LeaseGrantRequest, LockRequest, LockResponse, PutRequest, UnlockRequest,
     UnlockResponse,
 };

@@ -7,7 +7,7 @@ use super::error::{Code, NO_LEADER, Result, Status};
 use super::full_scan::FrozenState;
 use api::findings::{Alarm, Effect};
 use credentials::auth::{Permission, Verb};
-use etcd::messages::{
+use etcd_proto::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, DowngradeInfo, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
     StatusRequest, StatusResponse,

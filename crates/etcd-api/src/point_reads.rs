@@ -20,8 +20,8 @@ use super::call::{Call, TIMEOUT, parse_timeout, readable};
 use super::rpc::{self, FIELDS_OF_A_STEP, Kind, Rpc};
 use super::{grpc_metrics, kv, streams};
 use credentials::auth::{Permission, Verb};
-use etcd::Codec;
-use etcd::messages::RangeRequest;
+use etcd_proto::Codec;
+use etcd_proto::messages::RangeRequest;
 use mmapd_http::connection::{
     Answered, Arrival, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered,
 };

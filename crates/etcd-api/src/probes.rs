@@ -11,7 +11,7 @@ use super::call::{Call, Reply};
 use super::error;
 use super::maintenance::has_alarm;
 use credentials::auth::{Permission, Verb};
-use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use etcd_proto::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use mmapd_http::request::policy::{Audience, Policy};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::routing::{BoxHandler, layered};

@@ -9,7 +9,7 @@ use super::call::{Call, readable};
 use super::error::{Code, Result, Status};
 use super::kv::{key_value, query, read_range};
 use super::streams::Replies;
-use etcd::messages::{
+use etcd_proto::messages::{
     KeyValue, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, SortOrder,
     SortTarget,
 };

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::error::{Error, JSON, Result};
-use etcd::{Codec, Malformed, Message};
+use etcd_proto::{Codec, Malformed, Message};
 use mmapd_http::connection::{InFlightPermit, WriteStall};
 use mmapd_http::grpc::{self, GRPC};
 use service::admission::{ByteShare, Charge, Purpose};

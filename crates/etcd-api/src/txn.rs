@@ -7,11 +7,11 @@ use super::kv::{
     delete_response, delete_step, key_range, put_response, put_step, query, range_response,
 };
 use super::rpc::request_max;
-use etcd::messages::{
+use etcd_proto::messages::{
     CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use etcd::{Codec, messages};
+use etcd_proto::{Codec, messages};
 use mmapd_http::request::extract;
 use service::admission::Charge;
 use service::auth::required_by_txn;

@@ -18,8 +18,8 @@ use super::kv::{key_range, key_value};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
 use credentials::auth::Verb;
-use etcd::Message as _;
-use etcd::messages::{
+use etcd_proto::Message as _;
+use etcd_proto::messages::{
     Event, EventType, FilterType, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use replica::node::Consistency;

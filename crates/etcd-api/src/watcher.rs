@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::call::{Call, SHORT};
 use super::error::{Code, Error, Result};
-use etcd::Message as _;
-use etcd::messages::Event;
+use etcd_proto::Message as _;
+use etcd_proto::messages::Event;
 use replica::node::ReadError;
 use replica::node::watch::PastError;
 use service::admission::ByteShare;

@@ -64,7 +64,7 @@ pub struct Shared {
     pub health: Monitor,
     pub log_filter: Switch,
     pub audit: Audit,
-    pub archiver: archive::Archiver,
+    pub archiver: archive::BackupThreads,
     pub(crate) budgets: Budgets,
     pub connections: admission::ConnectionCount,
     pub pacer: Pacer,

@@ -14,7 +14,7 @@ use super::restore::from_etcd;
 use super::restore_etcd::Import;
 use crate::exit::{Exit, Fatal};
 use crate::server::etcd_member::keep_etcd_out;
-use etcd::wal::{RESTORED_MAX, RestoredCluster};
+use etcd_proto::wal::{RESTORED_MAX, RestoredCluster};
 use replica::node::offline::restore::resume;
 use settings::etcd::DataDir;
 use settings::{Config, Peer};

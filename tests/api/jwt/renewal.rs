@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use etcd::messages::{WatchRequest, WatchResponse};
+use etcd_proto::messages::{WatchRequest, WatchResponse};
 use serde_json::{Value, json};
 use settings::Config;
 

@@ -1,6 +1,6 @@
 //! Who changed a key: the field `by`, the column `BY`, and `history --prefix`.
 
-use etcd::messages::{PutRequest, PutResponse};
+use etcd_proto::messages::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 
 use super::support::etcd::{Http2, message};

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etcd::messages::{RangeRequest, TxnRequest, WatchRequest};
-use etcd::{Codec, Message};
+use etcd_proto::messages::{RangeRequest, TxnRequest, WatchRequest};
+use etcd_proto::{Codec, Message};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 

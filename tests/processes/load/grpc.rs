@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use etcd::messages::{
+use etcd_proto::messages::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, TxnRequest, TxnResponse,
 };

@@ -11,7 +11,7 @@ use super::keys::Keys;
 use super::provider::{Options, Provider};
 use super::proxy::{Proxies, ProxyUse};
 use super::{azure, google, s3};
-use archiver::Fault;
+use archive_engine::Fault;
 
 /// Returns the value of a variable, unless it is empty.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -13,7 +13,7 @@ use super::provider::{Client, Secret};
 use super::transport::{Transport, retries};
 use api::moment::parse_zoned;
 use api::text::bare;
-use archiver::Fault;
+use archive_engine::Fault;
 
 /// Azure's CLI uses the first name, and other backup tools the others.
 const KEY_VARIABLES: [&str; 3] =

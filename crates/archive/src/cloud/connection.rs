@@ -9,7 +9,7 @@ use super::google;
 use super::keys::Keys;
 use super::provider::{Client, Options, Secret};
 use super::transport::Transport;
-use archiver::Fault;
+use archive_engine::Fault;
 
 /// Token services throttle their callers, and may return the rejected token again.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::access::{Access, invalid};
 use super::provider::{Client, Secret};
 use super::transport::{Transport, retries};
-use archiver::Fault;
+use archive_engine::Fault;
 
 pub(super) const ENDPOINT: &str = "https://storage.googleapis.com";
 /// Without a key, `object_store` prefers this file to the metadata service.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::access::{Lookup, invalid};
 use super::provider::{Provider, Secret};
 use api::text::read_text;
-use archiver::Fault;
+use archive_engine::Fault;
 
 const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 

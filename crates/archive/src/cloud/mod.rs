@@ -20,8 +20,8 @@ use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::limits::buffer_for;
 pub(crate) use access::{Access, Lookup, nonempty};
-use archiver::Fault;
-use archiver::inventory::Listed;
+use archive_engine::Fault;
+use archive_engine::inventory::Listed;
 use connection::Connection;
 use failure::{Failure, Kind, causes, root_cause};
 pub(crate) use provider::Provider;

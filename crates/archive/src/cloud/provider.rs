@@ -5,7 +5,7 @@ use object_store::ObjectStore;
 use super::access::{Lookup, nonempty};
 use super::{azure, google, s3};
 use api::text::credentials;
-use archiver::Fault;
+use archive_engine::Fault;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Provider {

@@ -10,7 +10,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Url;
 
 use super::access::{Lookup, invalid};
-use archiver::Fault;
+use archive_engine::Fault;
 
 /// Loopback, and the clouds' metadata services.
 const ALWAYS_DIRECT: &str =

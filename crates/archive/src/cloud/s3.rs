@@ -11,7 +11,7 @@ use super::provider::{Client, Secret};
 use super::proxy::ip_address;
 use super::transport::{Transport, retries};
 use api::text::bare;
-use archiver::Fault;
+use archive_engine::Fault;
 
 #[derive(Debug)]
 pub(super) struct Options {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::access::Access;
 use super::failure::{Failure, Kind, quote, root_cause};
 use crate::limits::{STALL, time_to_drain};
-use archiver::Fault;
+use archive_engine::Fault;
 
 /// Requests are retried only briefly, because callers decide how long an outage may last.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(10);

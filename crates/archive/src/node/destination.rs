@@ -7,9 +7,9 @@ use bytes::Bytes;
 use crate::bucket::Bucket;
 use crate::encryption::{Identities, Recipients};
 use crate::parts::{self, Parts};
-use archiver::Fault;
-use archiver::inventory::{Full, Listed};
-use archiver::layout::OBJECT_BYTES;
+use archive_engine::Fault;
+use archive_engine::inventory::{Full, Listed};
+use archive_engine::layout::OBJECT_BYTES;
 use replica::node::backup::BackupReader;
 
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl ClusterBucket {
     }
 }
 
-impl archiver::Bucket for ClusterBucket {
+impl archive_engine::Bucket for ClusterBucket {
     type Reading = Reading;
 
     fn url(&self) -> &str {

@@ -19,9 +19,9 @@ use crate::encryption::{Identities, Recipients};
 use api::answers::{ArchiveRelation, Archives, ClusterArchive};
 use api::health::RestoreEvidence;
 use api::moment;
-use archiver::lineage::{self, Choice, Summary};
-use archiver::witness::{ConflictingCluster, Relationship};
-use archiver::{Fault, Host, Observed, Target, Timing};
+use archive_engine::lineage::{self, Choice, Summary};
+use archive_engine::witness::{ConflictingCluster, Relationship};
+use archive_engine::{Fault, Host, Observed, Target, Timing};
 use settings::Config;
 
 /// A listing counts until the next one is this late.

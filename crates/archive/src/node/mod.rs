@@ -1,4 +1,4 @@
-//! Runs the crate `archiver` on a node: its loops on threads of their own, so that a hung
+//! Runs the crate `archive-engine` on a node: its loops on threads of their own, so that a hung
 //! destination never delays a request.
 
 mod destination;
@@ -20,8 +20,8 @@ use crate::destination::Destination;
 use crate::encryption::Recipients;
 use api::answers::{Archives, BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
-use archiver::witness::ConflictingCluster;
-use archiver::{Fault, Host, Maintainer, Observed, Timing, Uploader};
+use archive_engine::witness::ConflictingCluster;
+use archive_engine::{Fault, Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
 use forecast::Forecast;
 use host::NodeHost;
@@ -57,12 +57,12 @@ pub fn check_settings(settings: &settings::Backup) -> Result<(), Fault> {
 
 /// A node's continuous backups. It does nothing until it is started.
 #[derive(Clone, Debug, Default)]
-pub struct Archiver(Arc<OnceLock<Arc<Shared>>>);
+pub struct BackupThreads(Arc<OnceLock<Arc<Shared>>>);
 
 #[derive(Debug)]
 struct Shared {
     host: NodeHost,
-    archiver: archiver::Archiver<ClusterBucket>,
+    archiver: archive_engine::Archiver<ClusterBucket>,
     forecast: Mutex<Forecast>,
     /// Signals each listing of the other archives.
     listed: Notify,
@@ -72,13 +72,13 @@ struct Shared {
     has_finished: watch::Sender<bool>,
 }
 
-impl Archiver {
+impl BackupThreads {
     /// Starts the threads. They also run while backups are disabled, which a command can change.
     pub fn start(&self, config: &Config, node: Handle) -> std::io::Result<()> {
         let shared = self.0.get_or_init(|| {
             Arc::new(Shared {
                 host: NodeHost::new(config, node),
-                archiver: archiver::Archiver::default(),
+                archiver: archive_engine::Archiver::default(),
                 forecast: Mutex::default(),
                 listed: Notify::new(),
                 wakeups: Mutex::default(),
@@ -121,7 +121,7 @@ impl Archiver {
 
     /// Where backups go, as far as this node knows.
     #[must_use]
-    pub fn target(&self) -> Option<archiver::Target> {
+    pub fn target(&self) -> Option<archive_engine::Target> {
         let Shared { host, archiver, .. } = &**self.0.get()?;
         archiver.target(&host.observe().ok()?)
     }

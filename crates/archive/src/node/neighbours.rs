@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bucket::Bucket;
-use archiver::Fault;
-use archiver::inventory::Inventory;
-use archiver::layout::{Manifest, index_in};
-use archiver::lineage::Summary;
+use archive_engine::Fault;
+use archive_engine::inventory::Inventory;
+use archive_engine::layout::{Manifest, index_in};
+use archive_engine::lineage::Summary;
 
 /// What was read from each archive, by its URL.
 #[derive(Debug, Default)]

@@ -11,8 +11,8 @@ use super::Shared;
 use super::neighbours::Neighbours;
 use crate::bucket::Bucket;
 use crate::destination::Destination;
-use archiver::lineage::Summary;
-use archiver::{Fault, PredecessorUrls, Target};
+use archive_engine::lineage::Summary;
+use archive_engine::{Fault, PredecessorUrls, Target};
 
 const REFUSED: &str =
     "the replaced cluster's backup URL cannot be listed, so its return would go unnoticed";

@@ -3,10 +3,10 @@
 //! One node writes an object. Every voter then writes, lists and reads one of its own, and must also
 //! find the first one, which shows that all see the same place.
 
-use super::Archiver;
+use super::BackupThreads;
 use crate::bucket::Bucket;
 use crate::encryption::Recipients;
-use archiver::{Fault, layout};
+use archive_engine::{Fault, layout};
 use replica::node::random_u64;
 use settings::cluster::Stored;
 use state::backup::ACCESS_SETTINGS;
@@ -30,7 +30,7 @@ pub struct Probe {
     has_recipients: bool,
 }
 
-impl Archiver {
+impl BackupThreads {
     /// Validates what the cluster would use with `stored`. `None` if backups would be disabled.
     pub fn probe(&self, stored: &Stored) -> Result<Option<Probe>, Fault> {
         let host = &self.0.get().ok_or_else(|| Fault::unavailable("the node is starting"))?.host;
@@ -38,7 +38,7 @@ impl Archiver {
         seen.configured = host.configured(stored).into();
         let wanted = seen.configured.stored_encrypt_to.as_deref();
         wanted.map(Recipients::parse).transpose()?;
-        let Some(target) = archiver::choose_locally(&seen) else { return Ok(None) };
+        let Some(target) = archive_engine::choose_locally(&seen) else { return Ok(None) };
         let bucket = host.bucket(&target)?;
         let wants_clear_text = wanted.is_some_and(|keys| keys.trim().is_empty());
         Ok(Some(Probe { bucket, wants_clear_text, has_recipients: !target.recipients.is_empty() }))

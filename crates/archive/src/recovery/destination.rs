@@ -7,7 +7,7 @@ use super::{Inputs, Plan};
 use crate::destination::{absolute_url, access_settings, location};
 use crate::error::Error;
 use crate::safeguards::inherited_recipients;
-use archiver::{PredecessorUrls, Record, Target, trim_url};
+use archive_engine::{PredecessorUrls, Record, Target, trim_url};
 use settings::cluster::{Stored, decode};
 use settings::{Backup, Config};
 use state::backup::{ACCESS_SETTINGS, InheritedBackups};

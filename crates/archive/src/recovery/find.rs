@@ -13,10 +13,10 @@ use crate::listing::Listing;
 use crate::replay::Point;
 use crate::restore::Archive;
 use crate::source::Report;
-use archiver::Fault;
-use archiver::inventory::Inventory;
-use archiver::lineage::{Summary, successors};
-use archiver::witness::{Growth, growth, window_ms};
+use archive_engine::Fault;
+use archive_engine::inventory::Inventory;
+use archive_engine::lineage::{Summary, successors};
+use archive_engine::witness::{Growth, growth, window_ms};
 use raft::types::ClusterId;
 
 /// The archive of the cluster to recover.

@@ -18,7 +18,7 @@ use tokio_rustls::server::TlsStream;
 use crate::platform::{limit_unsent, set_user_timeout};
 use credentials::auth::Certificate;
 use credentials::tls::{NODE_ALPN, TlsIdentity};
-use etcd::AuthorityRepair;
+use etcd_proto::AuthorityRepair;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

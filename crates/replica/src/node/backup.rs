@@ -26,7 +26,7 @@ use std::io::{self, Read};
 use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
-use etcd::bolt;
+use etcd_proto::bolt;
 use raft::types::{ClusterId, Index, LogId, Term};
 use state::View;
 use state::backup::WITHOUT_HISTORY;

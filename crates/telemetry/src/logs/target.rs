@@ -4,7 +4,7 @@
 /// Crates whose modules are not directly below `mmapd`, and the target of their root module. The
 /// names are without [`CRATE_PREFIX`].
 const ROOTS: [(&str, &str); 6] = [
-    ("archiver", "mmapd::archiver"),
+    ("archive_engine", "mmapd::archiver"),
     ("engine", "mmapd::node"),
     ("service", "mmapd::service"),
     ("http", "mmapd::http"),
@@ -99,7 +99,7 @@ mod tests {
             ("mmapd_service", "mmapd::service"),
             ("mmapd_rest::routes::watch", "mmapd::http::routes::watch"),
             ("mmapd_etcd_api::watch", "mmapd::http::etcd::watch"),
-            ("mmapd_etcd::codec", "mmapd::codec"),
+            ("mmapd_etcd_proto::codec", "mmapd::codec"),
         ] {
             let (root, below) = parts(path);
             assert_eq!([root, below].concat(), target.as_bytes());

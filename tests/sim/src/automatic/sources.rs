@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archiver::lineage::{self, Choice, Summary};
+use archive_engine::lineage::{self, Choice, Summary};
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::recovery_source::{self, ArchivedLog, RecoverySource, SurvivorEnd};

@@ -13,9 +13,9 @@ mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use archiver::PredecessorUrls;
-use archiver::lineage;
-use archiver::witness::{
+use archive_engine::PredecessorUrls;
+use archive_engine::lineage;
+use archive_engine::witness::{
     ConflictingCluster, Growth, Relationship, ReportedClusters, growth, window_ms,
 };
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Continuous backups: the real loops of the crate `archiver` on every node and on a copy of the
+//! Continuous backups: the real loops of the crate `archive-engine` on every node and on a copy of the
 //! cluster, with destinations that are slow, fail and lose objects.
 //!
 //! `checks.rs` has what must hold throughout, and `settle.rs` what must hold once the faults have
@@ -18,7 +18,7 @@ mod settle;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use archiver::Timing;
+use archive_engine::Timing;
 use testing::Rng;
 
 use super::members::SLOTS;

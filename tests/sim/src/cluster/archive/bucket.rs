@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use archiver::inventory::{Full, Listed};
-use archiver::{Bucket, Fault, layout};
+use archive_engine::inventory::{Full, Listed};
+use archive_engine::{Bucket, Fault, layout};
 use bytes::Bytes;
 
 use super::COPY;

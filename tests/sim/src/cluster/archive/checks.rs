@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use api::answers::BackupsBody;
-use archiver::{Observed, layout};
+use archive_engine::{Observed, layout};
 
 use super::bucket::Route;
 use super::copy::ClusterCopy;

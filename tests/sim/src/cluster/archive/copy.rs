@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use archiver::Record;
+use archive_engine::Record;
 use bytes::Bytes;
 use raft::types::{EntryKind, Index, LogId, Term};
 use state::{Command, Table};

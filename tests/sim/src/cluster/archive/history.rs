@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use archiver::Record;
+use archive_engine::Record;
 use bytes::Bytes;
 use raft::types::EntryKind;
 use state::{Catalog, Command, Request, Table};

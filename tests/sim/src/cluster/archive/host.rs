@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use api::answers::{BackupsBody, NodeBackups};
 use api::moment;
-use archiver::{
+use archive_engine::{
     Archiver, Configured, Fault, Host, Maintainer, Observed, Record, Snapshot, Target, Uploader,
 };
 use bytes::Bytes;
@@ -375,7 +375,7 @@ impl Host for SimHost {
         ""
     }
 
-    fn predecessors(&self) -> Result<Vec<archiver::layout::Predecessor>, Fault> {
+    fn predecessors(&self) -> Result<Vec<archive_engine::layout::Predecessor>, Fault> {
         Ok(Vec::new())
     }
 

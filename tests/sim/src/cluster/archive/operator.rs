@@ -1,6 +1,6 @@
 //! An operator who changes the backup settings, and who follows the advice in the status.
 
-use archiver::Record;
+use archive_engine::Record;
 use bytes::Bytes;
 use state::{Catalog, Table};
 
