@@ -1,6 +1,10 @@
 //! What the logs of real processes say: one request under one name on all nodes, the filter
 //! while a node runs, settings that are read again, and nothing that is nobody's business.
 
+mod audit;
+mod audit_accounts;
+mod secrets;
+
 use crate::support::process;
 use crate::support::timing::quick_elections;
 use std::fs;

@@ -1,5 +1,8 @@
 //! TLS: between clients and nodes, and between nodes, from outside.
 
+mod renewed;
+mod validity;
+
 use crate::support::client::uninterrupted;
 use crate::support::process;
 use crate::support::programs::mmapd;

@@ -1,4 +1,4 @@
-//! The public surface, byte by byte: every file in `tests/api` is a script of requests with
+//! The public surface, byte by byte: every `.txt` file in `transcripts/` is a script of requests with
 //! the answers written below them (`transcripts/transcript.rs` explains the form).
 //! `UPDATE=1 cargo test --test api` rewrites the answers; read the difference before you
 //! commit it, since clients see it too.
@@ -46,7 +46,7 @@ macro_rules! transcripts {
 
         #[test]
         fn every_transcript_is_run() {
-            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api");
+            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/transcripts");
             let mut found: Vec<String> = std::fs::read_dir(dir)
                 .expect("a directory")
                 .map(|entry| entry.expect("readable").file_name().to_string_lossy().into_owned())
@@ -81,7 +81,7 @@ transcripts! {
 }
 
 fn script(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/api/{name}.txt"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/api/transcripts/{name}.txt"))
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod history;
 mod import;
 mod input;
 mod jobs;
+mod load;
 mod members;
 mod permissions;
 mod put_warnings;

@@ -3,7 +3,7 @@
 //! Clients on every node write and read while nodes are killed, stopped, replaced and cut off; what
 //! they saw must be linearizable. At the end a majority must serve while the others stay dead, or stuck.
 //! `TORTURE_OPS` says how many operations. Cuts need root, for network
-//! namespaces (`net.rs`); if they may be skipped, the rest runs. Times are printed
+//! namespaces (`harness/net.rs`); if they may be skipped, the rest runs. Times are printed
 //! (`--nocapture`), and nothing depends on them.
 
 use crate::support;
@@ -19,9 +19,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
-use crate::load::Load;
-use crate::net::Net;
-use crate::skip::require;
+use crate::harness::load::Load;
+use crate::harness::net::Net;
+use crate::harness::skip::require;
 use crate::support::timing::{default_timeouts, no_pauses};
 use counters::Counters;
 use linear::{Action, History, Operation, Outcome};

@@ -6,8 +6,8 @@
 
 mod floor;
 
-use crate::accounts::{ask, ok, set_tokens};
-use crate::archive::Fixture;
+use crate::access::accounts::{ask, ok, set_tokens};
+use crate::backups::continuous::Fixture;
 use crate::support;
 use crate::support::timing::default_timeouts;
 

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 use super::{refused, run};
-use crate::auth::guarded;
+use crate::access::auth::guarded;
 use crate::support::process::Cluster;
 use crate::support::programs::mmapctl;
 use crate::tls::{Authority, secure, write};

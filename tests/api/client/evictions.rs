@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use client::{Client, Error, LockOptions};
 
 use super::{HOUR, refused, run, seconds};
-use crate::auth::guarded;
+use crate::access::auth::guarded;
 use crate::support::timing::repeat_if_too_slow;
 
 #[test]

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::support::process::Cluster;
 use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, PRECONDITION, USAGE, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 use crate::support::programs::isolated;
 
 pub(super) fn write(dir: &Path, path: &str, content: impl AsRef<[u8]>) {

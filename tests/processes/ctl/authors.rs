@@ -7,7 +7,7 @@ use super::support::etcd::{Http2, message};
 use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, USAGE, text};
-use crate::accounts::{ask, begin, ok, set_secret, set_tokens};
+use crate::access::accounts::{ask, begin, ok, set_secret, set_tokens};
 
 /// The reason and the caller of a key's last change.
 fn last(node: &Node, token: &str, key: &str) -> Value {

@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use super::apply::write;
 use super::support::process::Cluster;
 use super::{Ctl, FAILURE, PRECONDITION, USAGE, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 
 /// Writes a file, and returns its path.
 fn file(dir: &Path, name: &str, content: impl AsRef<[u8]>) -> String {

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 
 use super::support::process::Cluster;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 use crate::support::programs::MMAPCTL;
 
 struct Edited {

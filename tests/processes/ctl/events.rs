@@ -7,8 +7,8 @@ use state::{PREVIOUS_RULES, RULES};
 
 use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, NOT_FOUND, USAGE};
-use crate::accounts::{ask, begin, ok, set_tokens};
-use crate::archive::{Fixture, has, run};
+use crate::access::accounts::{ask, begin, ok, set_tokens};
+use crate::backups::continuous::{Fixture, has, run};
 use crate::support::released::restore_version;
 
 const ACKNOWLEDGE: &str = "POST /v1/cluster/events/acknowledge";

@@ -2,7 +2,7 @@
 
 use super::support::process::Cluster;
 use super::{Ctl, PRECONDITION, USAGE, text};
-use crate::accounts::set_tokens;
+use crate::access::accounts::set_tokens;
 
 /// The variables that `lock run` gave to a job which has ended since.
 fn variables_of_job(ctl: &Ctl, options: &[&str]) -> [(&'static str, String); 2] {

@@ -7,9 +7,9 @@ use serde_json::{Value as Json, json};
 
 use super::support::process::{Cluster, Node, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, USAGE, text};
-use crate::accounts::{ok, set_tokens};
-use crate::archive::{Fixture, has, now};
-use crate::archive_restore::take_full_backup;
+use crate::access::accounts::{ok, set_tokens};
+use crate::backups::continuous::{Fixture, has, now};
+use crate::backups::restore::take_full_backup;
 
 /// Standard output and standard error of a command line that succeeds.
 #[track_caller]

@@ -9,7 +9,7 @@ use super::apply::write;
 use super::support::process::Cluster;
 use super::terminal::{on_terminal, terminal_command};
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 
 /// Runs a command that reads `file` into `app/`.
 fn feed(ctl: &Ctl, command: &str, file: impl AsRef<[u8]>) -> Output {

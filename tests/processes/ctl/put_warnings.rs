@@ -7,7 +7,7 @@ use super::support::process::Cluster;
 use super::support::programs::shell;
 use super::support::timing::no_pauses;
 use super::{Ctl, USAGE, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 
 /// Returns the warnings.
 fn put(ctl: &Ctl, args: &[&str], input: &str) -> String {

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
-use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, now};
+use crate::backups::continuous::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has, now};
 use crate::support::programs::{isolated, mmapd};
 
 fn totals(summary: &Json) -> Json {

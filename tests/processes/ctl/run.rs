@@ -9,8 +9,8 @@ use serde_json::{Value as Json, json};
 use super::import::store;
 use super::support::process::{Cluster, wait};
 use super::{Ctl, FAILURE, NOT_FOUND, UNAVAILABLE, USAGE, text};
-use crate::accounts::set_tokens;
-use crate::archive::has;
+use crate::access::accounts::set_tokens;
+use crate::backups::continuous::has;
 
 fn run(ctl: &Ctl, options: &[&str], script: &str) -> Output {
     let args = [&["run", "--prefix=app"], options, &["--", "sh", "-c", script]].concat();

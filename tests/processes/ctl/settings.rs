@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, FAILURE, USAGE, text};
-use crate::accounts::{ask, begin, ok, set_tokens};
+use crate::access::accounts::{ask, begin, ok, set_tokens};
 
 const PUBLIC_KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use super::support::process::{Cluster, Node, wait};
 use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
-use crate::accounts::set_tokens;
+use crate::access::accounts::set_tokens;
 use crate::support::programs::{MMAPCTL, MMAPD, isolated};
 
 const SUCCESS: Option<i32> = Some(0);

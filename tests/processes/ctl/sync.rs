@@ -12,7 +12,7 @@ use serde_json::json;
 use super::apply::write;
 use super::support::process::{Cluster, metric, wait};
 use super::{Ctl, FAILURE, USAGE, text};
-use crate::archive::has;
+use crate::backups::continuous::has;
 use crate::support::programs::isolated;
 
 /// A working directory, in which `out` mirrors the prefix `app/`.

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::support::jwt;
 use super::support::process::{Cluster, wait};
 use super::{Ctl, DEADLINE, text};
-use crate::accounts::{ok, set_tokens};
+use crate::access::accounts::{ok, set_tokens};
 
 struct Person {
     cluster: Cluster,

@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use super::support::process::{Cluster, Node, wait};
 use super::terminal::on_terminal;
 use super::{Ctl, FAILURE, NOT_FOUND, PRECONDITION, USAGE, text};
-use crate::accounts::set_tokens;
-use crate::archive::{Fixture, has};
+use crate::access::accounts::set_tokens;
+use crate::backups::continuous::{Fixture, has};
 use crate::support::programs::shell;
 use testing::Rng;
 

@@ -1,8 +1,8 @@
 //! A failed `init`, `join` or `restore` changes nothing, and secrets stay out of logs and arguments.
 
 use super::site::Site;
-use crate::net::Net;
-use crate::skip::require;
+use crate::harness::net::Net;
+use crate::harness::skip::require;
 use crate::support::process::wait;
 
 /// Lists the files and directories with their checksums, except for what running nodes write.

@@ -19,8 +19,8 @@ mod wrong_clocks;
 
 use api::enrollment::JoinToken;
 
-use crate::net::Net;
-use crate::skip::require;
+use crate::harness::net::Net;
+use crate::harness::skip::require;
 use crate::support::jwt;
 use crate::support::process::wait;
 use crate::support::timing::no_pauses;

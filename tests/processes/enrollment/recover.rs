@@ -3,7 +3,7 @@
 use client::{Client, Health, HealthFinding};
 
 use super::site::Site;
-use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
+use crate::backups::continuous::{PRIVATE_KEY, PUBLIC_KEY};
 use crate::support::process::{Cluster, Node, wait};
 use crate::support::timing::{DEADLINE, quick_elections};
 
@@ -275,7 +275,8 @@ fn a_hand_configured_cluster_is_recovered_on_its_newest_survivor() {
 #[test]
 fn root_leaves_only_files_of_the_directory_owner() {
     let is_root = rustix::process::geteuid().is_root().then_some(());
-    let Some(()) = crate::skip::require("root", is_root.ok_or("chown needs root".into())) else {
+    let Some(()) = crate::harness::skip::require("root", is_root.ok_or("chown needs root".into()))
+    else {
         return;
     };
     let mut site = Site::new().bootstrap(1, "");

@@ -14,7 +14,7 @@ use super::recover::{
     RECOVER, archive, assert_has, enable_backups, finding, findings, kill_all, three_machines,
 };
 use super::site::Site;
-use crate::archive::{PRIVATE_KEY, PUBLIC_KEY};
+use crate::backups::continuous::{PRIVATE_KEY, PUBLIC_KEY};
 use crate::support::process::wait;
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::site::Site;
-use crate::saved_files::{saved_forms, secret_forms};
+use crate::operations::saved_files::{saved_forms, secret_forms};
 
 #[test]
 fn a_join_token_and_an_included_config_file() {

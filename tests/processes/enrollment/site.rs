@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::Value as Json;
 
-use crate::net::Net;
+use crate::harness::net::Net;
 use crate::support::process::{Node, free_port, wait};
 use crate::support::programs::{MMAPD, shell};
 use crate::support::timing::no_pauses;

@@ -1,7 +1,7 @@
 //! A CA that is created while the clock is wrong. Needs the Debian package `faketime`.
 
 use super::site::Site;
-use crate::clocks::{follow_file, library, set_clock};
+use crate::availability::clocks::{follow_file, library, set_clock};
 use crate::support::process::wait;
 
 const YEAR: i64 = 365 * 86_400;

@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::scene::Scene;
-use crate::clocks::set_clock;
-use crate::faults::fill;
+use crate::availability::clocks::set_clock;
+use crate::disks::faults::fill;
 use crate::support::process::wait;
 use crate::support::programs::isolated;
 use crate::support::proxy::Held;

@@ -13,10 +13,10 @@ use client::{Health, HealthFinding, Severity, Verdict};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::accounts::{ask, ok};
-use crate::clocks::library;
-use crate::faults::Undo;
-use crate::skip::require;
+use crate::access::accounts::{ask, ok};
+use crate::availability::clocks::library;
+use crate::disks::faults::Undo;
+use crate::harness::skip::require;
 use crate::support::process::{Cluster, free_port, metric, pause, wait, whole_machine};
 use crate::support::programs::mmapctl;
 use crate::support::timing::no_pauses;

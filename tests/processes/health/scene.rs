@@ -8,10 +8,10 @@ use std::time::Duration;
 use client::Health;
 use rustix::process::Signal;
 
-use crate::accounts::set_tokens;
-use crate::archive::Fixture;
-use crate::clocks::follow_file;
-use crate::faults::{Undo, tmpfs};
+use crate::access::accounts::set_tokens;
+use crate::availability::clocks::follow_file;
+use crate::backups::continuous::Fixture;
+use crate::disks::faults::{Undo, tmpfs};
 use crate::support::process::{Node, wait};
 use crate::support::programs::shell;
 use crate::support::proxy::Proxy;

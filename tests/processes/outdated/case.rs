@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::scene::{Caller, Outdated, Scene};
-use crate::accounts::{ask, ok};
-use crate::routes::{Field, Input, Target, grpc_body};
+use crate::access::accounts::{ask, ok};
+use crate::harness::routes::{Field, Input, Target, grpc_body};
 use crate::support::etcd::{Exchange, Http2};
 use crate::support::jwt;
 

@@ -9,8 +9,8 @@ use std::thread;
 
 use serde_json::json;
 
-use crate::accounts::{ask, begin, ok};
-use crate::routes;
+use crate::access::accounts::{ask, begin, ok};
+use crate::harness::routes;
 use crate::support::etcd::Http2;
 use crate::support::process::{Node, wait};
 use crate::support::proxy::Held;

@@ -3,8 +3,8 @@
 use credentials::auth::Hash;
 use serde_json::{Value, json};
 
-use crate::accounts::{ask, ok, set_file, set_secret};
-use crate::lost_databases::damage;
+use crate::access::accounts::{ask, ok, set_file, set_secret};
+use crate::disks::lost_databases::damage;
 use crate::support::jwt;
 use crate::support::process::{Cluster, Node, free_port, wait};
 use crate::support::proxy::{Held, Proxy};

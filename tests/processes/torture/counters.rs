@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
-use crate::load::Load;
+use crate::harness::load::Load;
 use crate::support::process::{Client, Cluster, pause, wait};
 
 const CLIENTS: usize = 32;

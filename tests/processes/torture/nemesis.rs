@@ -7,8 +7,8 @@ use rustix::process::Signal;
 
 use super::volume::Volume;
 use super::{insist, without};
-use crate::load::Load;
-use crate::net::Net;
+use crate::harness::load::Load;
+use crate::harness::net::Net;
 use crate::support::process::{Cluster, Node, wait, wait_for_more};
 
 /// Operations between the end of one fault and the next.

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use crate::faults::{Undo, mount_image};
+use crate::disks::faults::{Undo, mount_image};
 use crate::support::process::Node;
 
 const BYTES: u64 = 900 << 20;

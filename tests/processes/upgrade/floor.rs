@@ -6,7 +6,7 @@ use super::{
     NEWEST, Release, finalize, hold, of_released, restart, rules, today, wait_for_completion,
     wait_for_rules,
 };
-use crate::files::contents;
+use crate::disks::files::contents;
 use crate::support::process::{Cluster, Node, wait};
 use crate::support::programs::{code_and_text, mmapctl, mmapd};
 use crate::support::released::restore_version;

@@ -1,0 +1,4 @@
+//! etcd's API on clusters.
+
+mod batched_reads;
+mod failover;

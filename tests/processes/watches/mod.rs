@@ -1,0 +1,4 @@
+//! Watches on clusters whose nodes lag and fail.
+
+mod delivery;
+mod resuming;
