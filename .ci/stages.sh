@@ -277,7 +277,7 @@ need_clients() {
 copy_client_tests() (
     local tools=$root/clients/typescript/node_modules
     cp "$1"/clients/python/tests/*.py "$1"/clients/typescript/tests/* "$2"
-    find "$1/tests/clients" -maxdepth 1 -name '*.json' -exec cp -t "$2" {} +
+    find "$1/tests" -name typed-values.json -exec cp -t "$2" {} +
     cd "$2"
     "$tools/.bin/tsc" --strict --target es2022 --module nodenext --skipDefaultLibCheck \
         --typeRoots "$tools/@types" --types node ./*.ts

@@ -145,7 +145,7 @@ def command(part):
 def installed_etcd():
     """The etcd of Debian's next release, which is newer than that of the test suites."""
     sys.path.append(str(HERE.parents[1]))
-    from tests.etcd import install
+    from tests.e2e.etcd import install
     return install.etcd("forky")
 
 

@@ -19,7 +19,7 @@ import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 
-from tests.recipes.network import isolate
+from tests.e2e.recipes.network import isolate
 from tests.support.commands import ROOT, raise_loopback
 from tests.support.nodes import ManagedCluster, Mmapd, get, wait_for
 

@@ -201,7 +201,7 @@ pub(crate) struct Release {
 
 /// All releases, from the oldest to the previous one.
 fn releases() -> impl Iterator<Item = Release> {
-    let lines = include_str!("../released/releases.txt").lines();
+    let lines = include_str!("../fixtures/released/releases.txt").lines();
     lines.filter(|line| !line.starts_with('#')).map(|line| {
         let [version, _commit, rules] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("not a release: {line}")

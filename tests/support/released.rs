@@ -1,4 +1,4 @@
-//! Stores that released versions have written, from `tests/released`.
+//! Stores that released versions have written, from `tests/fixtures/released`.
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use flate2::read::GzDecoder;
 use super::programs::mmapd;
 
 pub(crate) fn recorded() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released")
 }
 
 /// Gives a node a store of this feature version. Version 6

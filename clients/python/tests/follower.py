@@ -1,4 +1,4 @@
-"""Runs one role of tests/identity/renewal.py, which describes them."""
+"""Runs one role of tests/e2e/identity/renewal.py, which describes them."""
 
 import sys
 

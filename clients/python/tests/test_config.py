@@ -1,4 +1,4 @@
-"""`config`, and starting in an outage. tests/clients/live_configuration.py runs it on a cluster."""
+"""`config`, and starting in an outage. tests/e2e/clients/live_configuration.py runs it on a cluster."""
 
 import asyncio
 import base64

@@ -1,4 +1,4 @@
-// Reads the keys of a prefix as one nested document. All clients share the cases of tests/clients/typed-values.json.
+// Reads the keys of a prefix as one nested document. All clients share the cases of tests/fixtures/typed-values.json.
 
 import { InvalidConfigError } from "./errors.js";
 import { quote } from "./log.js";

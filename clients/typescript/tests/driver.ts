@@ -1,4 +1,4 @@
-// Runs the commands of tests/clients/faults.py, which describes them.
+// Runs the commands of tests/e2e/clients/faults.py, which describes them.
 
 import { once } from "node:events";
 import { createInterface } from "node:readline";

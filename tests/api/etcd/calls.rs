@@ -1,5 +1,5 @@
 //! etcd's calls with one answer: what they share with REST, and what they refuse.
-//! `tests/etcd/same_answers.py` compares their results with those of etcd.
+//! `tests/e2e/etcd/same_answers.py` compares their results with those of etcd.
 
 use etcd_proto::messages::{
     AuthenticateRequest, AuthenticateResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,

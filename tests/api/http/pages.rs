@@ -1,4 +1,4 @@
-//! Web pages of other origins, and this node's own pages behind a proxy. `tests/web` has the same in
+//! Web pages of other origins, and this node's own pages behind a proxy. `tests/e2e/web` has the same in
 //! a real browser.
 
 use std::fs;

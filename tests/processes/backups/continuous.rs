@@ -1,4 +1,4 @@
-//! Continuous backups to a directory, and restores from it. `tests/archive` covers S3.
+//! Continuous backups to a directory, and restores from it. `tests/e2e/archive` covers S3.
 
 use std::fs;
 use std::path::{Path, PathBuf};

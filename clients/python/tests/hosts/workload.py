@@ -1,4 +1,4 @@
-"""The round that tests/clients/hosts/harness.py describes, for both clients."""
+"""The round that tests/e2e/clients/hosts/harness.py describes, for both clients."""
 
 import asyncio
 import os
