@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from typing import Self
 
 from degraded_clusters import Cluster, succeeded
-from model_links import background
 from systems import DIRECT
+
+from tests.support.links import background
 
 
 def within(seconds: float, condition: Callable[[], object], pause: float = 0.02) -> bool:

@@ -10,12 +10,13 @@ from urllib.parse import urlsplit
 from urllib.request import Request
 
 from cold_updates import encoded
-from model_disks import Disk
-from model_links import Network
 from model_packets import Switch
 from model_volumes import Volume
 from stalls import DidNotHappen
 from systems import Clustered, EtcdJson, Mmapd, ask, await_that
+
+from tests.support.disks import Disk
+from tests.support.links import Network
 
 # The clients' timeouts, in seconds.
 WRITE_TIMEOUT, READ_TIMEOUT = 10, 2

@@ -16,8 +16,9 @@ from degraded_clients import Requests, Watch, within
 from degraded_clusters import Cluster, MmapdCluster, require, succeeded
 from degraded_health import health
 from failover import RETRY
-from model_disks import Disk
-from model_links import Link, background, sleep_until
+
+from tests.support.disks import Disk
+from tests.support.links import Link, background, sleep_until
 
 # Seconds after which a cluster counts as not recovering.
 PATIENCE = 30

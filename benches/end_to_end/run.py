@@ -25,6 +25,9 @@ import sys
 import tempfile
 import time
 
+# Some parts import from tests/.
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2]))
+
 import results
 from cold import TASKS, cold
 from counters import counters
@@ -144,7 +147,6 @@ def command(part):
 
 def installed_etcd():
     """The etcd of Debian's next release, which is newer than that of the test suites."""
-    sys.path.append(str(HERE.parents[1]))
     from tests.e2e.etcd import install
     return install.etcd("forky")
 
