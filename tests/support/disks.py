@@ -55,16 +55,12 @@ class Disk:
         self.is_running.set()
 
     def attach(self, spawn: Callable[[], None]) -> None:
-        """The process that `spawn` starts uses this disk."""
-        def filtered() -> int:
-            listener = intercept_syncs()
-            spawn()
-            return listener
-
+        """The processes that `spawn` starts use this disk. `spawn` may wait for them."""
         # A filter cannot be removed, so it goes on a thread that ends here.
         with ThreadPoolExecutor(1) as thread:
-            listener = thread.submit(filtered).result()
-        threading.Thread(target=self.serve, args=(listener,), daemon=True).start()
+            listener = thread.submit(intercept_syncs).result()
+            threading.Thread(target=self.serve, args=(listener,), daemon=True).start()
+            thread.submit(spawn).result()
 
     def serve(self, listener: int) -> None:
         poll = select.poll()

@@ -1,4 +1,4 @@
-"""TCP relays on loopback that delay or limit the traffic between two nodes."""
+"""Links that delay or limit the traffic between two nodes, and TCP relays on loopback that use them."""
 
 import contextlib
 import itertools
@@ -9,7 +9,8 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 # Not the nodes' address, so that a relay cannot take a port that was chosen for a node.
@@ -24,8 +25,8 @@ INODE_OFFSET = 84
 class Link:
     """One direction between two nodes. All its connections share the rate."""
 
-    def __init__(self) -> None:
-        self.delay = 0.0
+    def __init__(self, delay: float = 0.0) -> None:
+        self.delay = delay
         self.bytes_per_second = math.inf
         self.carried_bytes = self.delayed_chunks = 0
         self.busy_until = 0.0
@@ -39,6 +40,26 @@ class Link:
             sent = self.busy_until = max(self.busy_until, time.monotonic()) + size / self.bytes_per_second
         sleep_until(sent)
         return sent + self.delay
+
+    def carry(self, chunks: Iterable[bytes], send: Callable[[bytes], object]) -> None:
+        """Passes each chunk to `send` when it arrives. Returns when the end of `chunks` has arrived too, also after an I/O error."""
+        in_flight: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
+
+        def deliver() -> None:
+            with contextlib.suppress(OSError):
+                while True:
+                    arrival, chunk = in_flight.get()
+                    sleep_until(arrival)
+                    if not chunk:
+                        break
+                    send(chunk)
+
+        delivery = background(deliver)
+        with contextlib.suppress(OSError):
+            for chunk in chunks:
+                in_flight.put((self.transmit(len(chunk)), chunk))
+        in_flight.put((time.monotonic() + self.delay, b""))
+        delivery.join()
 
 
 def sleep_until(moment: float) -> None:
@@ -54,25 +75,10 @@ def background(work: Callable[..., object], *arguments: object) -> threading.Thr
 
 def forward(source: socket.socket, target: socket.socket, link: Link) -> None:
     """Copies one direction of a connection until it ends."""
-    in_flight: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
-
-    def deliver() -> None:
-        with contextlib.suppress(OSError):
-            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while True:
-                arrival, data = in_flight.get()
-                sleep_until(arrival)
-                if not data:
-                    break
-                target.sendall(data)
-            target.shutdown(socket.SHUT_RDWR)
-
-    delivery = background(deliver)
     with contextlib.suppress(OSError):
-        while data := source.recv(CHUNK_BYTES):
-            in_flight.put((link.transmit(len(data)), data))
-    in_flight.put((time.monotonic() + link.delay, b""))
-    delivery.join()
+        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        link.carry(iter(partial(source.recv, CHUNK_BYTES), b""), target.sendall)
+        target.shutdown(socket.SHUT_RDWR)
 
 
 def remote_inode(connection: socket.socket) -> int:

@@ -90,12 +90,14 @@ class Voters(ManagedCluster):
 
     @contextmanager
     def distant_disk_stalled(self) -> Iterator[None]:
-        self.machine.disk_works.clear()
+        disk = self.machine.disk
+        delayed_before = disk.delayed
+        disk.stall()
         try:
-            wait_for(lambda: self.machine.is_sync_stalled, "a sync stalls")
+            wait_for(lambda: disk.delayed > delayed_before, "a sync stalls")
             yield
         finally:
-            self.machine.disk_works.set()
+            disk.resume()
 
 
 def configure_patroni(voters: Voters, stack: ExitStack) -> with_patroni.Cluster:
