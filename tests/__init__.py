@@ -1,1 +1,1 @@
-"""The Python checks. Run one from the top of the repository: python3 -m tests.e2e.etcd.suites"""
+"""The Python checks. `python3 -m tests` lists them, and README.md says how to run one."""

@@ -4,13 +4,13 @@
 --write-once makes every proxy a write-once bucket that loses responses.
 """
 
+import argparse
 import base64
 import contextlib
 import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -39,6 +39,7 @@ from tests.e2e.archive.proxy import (
     Tunnel,
     create_certificates,
 )
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.commands import run
 from tests.support.nodes import ManagedCluster, Mmapd, free_port, wait_for
 
@@ -311,24 +312,29 @@ def a_successor_lists_the_original_bucket_in_its_own_region(site: Site) -> None:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("--slow", action="store_true")
+    parser.add_argument("--write-once", action="store_true")
+    arguments = parse(parser)
+    checks = named(a_strict_bucket_works_for_the_cluster_and_every_command,
+                   errors_are_explained_and_only_transient_ones_are_retried,
+                   backups_continue_with_keys_that_may_not_delete, plain_http_needs_no_ca_and_loopback_no_proxy,
+                   lost_responses_do_not_stop_backups_to_a_write_once_bucket, a_restore_replaces_rejected_instance_credentials,
+                   a_successor_lists_the_original_bucket_in_its_own_region)
+    if arguments.slow:
+        checks = named(an_object_may_take_longer_than_the_timeout, a_stalled_download_is_abandoned)
+    checks = select(checks, arguments)
     isolate("tests.e2e.archive.buckets")
-    checks = [a_strict_bucket_works_for_the_cluster_and_every_command,
-              errors_are_explained_and_only_transient_ones_are_retried,
-              backups_continue_with_keys_that_may_not_delete, plain_http_needs_no_ca_and_loopback_no_proxy,
-              lost_responses_do_not_stop_backups_to_a_write_once_bucket, a_restore_replaces_rejected_instance_credentials,
-              a_successor_lists_the_original_bucket_in_its_own_region]
-    Proxy.write_once = "--write-once" in sys.argv
-    if "--slow" in sys.argv:
-        checks = [an_object_may_take_longer_than_the_timeout, a_stalled_download_is_abandoned]
+    Proxy.write_once = arguments.write_once
     with tempfile.TemporaryDirectory() as directory, SeaweedFs(Path(directory)), ThreadPoolExecutor() as pool:
         # Only this test's mount namespace sees it.
         hosts = Path(directory, "hosts")
         hosts.write_text(f"127.0.0.1 localhost {DOMAIN} backups.{DOMAIN}\n")
         run("mount", "--bind", hosts, "/etc/hosts")
-        site = Site(Path(sys.argv[1]).resolve(), Path(directory))
-        for check, outcome in [(check, pool.submit(check, site)) for check in checks]:
+        site = Site(arguments.mmapd, Path(directory))
+        for outcome in [pool.submit(run_checks, {name: check}, site) for name, check in checks.items()]:
             outcome.result()
-            print(check.__name__.replace("_", " "))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 With a final --write-once, the bucket has a retention policy and loses responses.
 """
 
+import argparse
 import json
 import sys
 import tempfile
@@ -29,11 +30,13 @@ from tests.e2e.archive.cloud_services import (
 )
 from tests.e2e.archive.harness import archived, endpoints, isolate, read
 from tests.e2e.archive.memory import ENCRYPTED, PRIVATE_KEY
+from tests.support.checks import absolute, named, parse, select, timed
 from tests.support.nodes import ManagedCluster, Mmapd, get, wait_for
 
 INSTANCE = {"MMAPD_BACKUP__INSTANCE_CREDENTIALS": "true"}
 APPLICATION = {"AZURE_CLIENT_ID": "client", "AZURE_TENANT_ID": "tenant"}
 WRITE_ONCE = "--write-once" in sys.argv
+Checks = dict[str, Callable[..., object]]
 
 
 @dataclass(frozen=True)
@@ -320,42 +323,52 @@ def mistakes_are_rejected_without_being_quoted(cloud: Cloud) -> None:
     assert not cloud.tokens.calls and not cloud.storage.calls
 
 
-def check_all(site: Site, bucket: str, serve: Callable[[Call], Reply], files: list[str], keys: dict[str, str]) -> None:
+def checks_for(cloud: str) -> Checks:
+    checks = named(mistakes_are_rejected_without_being_quoted, enabling_tests_a_listing_with_an_offset,
+                   errors_are_explained_and_only_transient_ones_are_retried, an_identity_is_used_only_on_request,
+                   a_rejected_token_is_replaced, a_cluster_rotates_its_keys_and_every_command_reads_the_archive)
+    if WRITE_ONCE:
+        checks |= named(an_encrypted_archive_can_be_restored)
+    else:
+        checks |= named(expired_objects_are_deleted_unless_a_policy_forbids_it, a_write_once_bucket_is_filled_repaired_and_pruned)
+    if cloud == "azure":
+        checks |= named(an_expiring_sas_token_is_reported_until_it_is_replaced)
+    return checks
+
+
+def check_all(checks: Checks, site: Site, bucket: str, serve: Callable[[Call], Reply], files: list[str], keys: dict[str, str]) -> None:
     is_azure = bucket.startswith("az:")
-    checks = [mistakes_are_rejected_without_being_quoted, enabling_tests_a_listing_with_an_offset,
-              errors_are_explained_and_only_transient_ones_are_retried, an_identity_is_used_only_on_request,
-              a_rejected_token_is_replaced, a_cluster_rotates_its_keys_and_every_command_reads_the_archive]
     if WRITE_ONCE:
         serve = WriteOnce(serve, is_azure=is_azure)
-        checks.append(an_encrypted_archive_can_be_restored)
-    else:
-        checks += [expired_objects_are_deleted_unless_a_policy_forbids_it, a_write_once_bucket_is_filled_repaired_and_pruned]
-    if is_azure:
-        checks.append(an_expiring_sas_token_is_reported_until_it_is_replaced)
-    for check in checks:
-        with Service(serve) as storage, Service(issue_token) as tokens:
+    for name, check in checks.items():
+        with timed(name), Service(serve) as storage, Service(issue_token) as tokens:
             endpoint = f"{storage.url}/{ACCOUNT}" if is_azure else storage.url
             check(Cloud(site, bucket, storage, endpoint, tokens, files, keys))
-        print(check.__name__.replace("_", " "))
 
 
-def check_azure(site: Site) -> None:
+def check_azure(checks: Checks, site: Site) -> None:
     files = [f"AZURE_STORAGE_ACCOUNT_KEY={ACCOUNT_KEY}\n", f"export AZURE_STORAGE_SAS_TOKEN='?{sas('rwdl')}'\n"]
     with azurite(site.directory) as forward:
-        check_all(site, f"az://{ACCOUNT}/backups", forward, files, {"AZURE_STORAGE_KEY": ACCOUNT_KEY})
+        check_all(checks, site, f"az://{ACCOUNT}/backups", forward, files, {"AZURE_STORAGE_KEY": ACCOUNT_KEY})
 
 
-def check_google(site: Site) -> None:
+def check_google(checks: Checks, site: Site) -> None:
     files = [service_account(site.directory, name) for name in ("first", "next")]
-    check_all(site, "gs://backups", GoogleStorage(site.directory), files, {"GOOGLE_SERVICE_ACCOUNT_KEY": files[0]})
+    check_all(checks, site, "gs://backups", GoogleStorage(site.directory), files, {"GOOGLE_SERVICE_ACCOUNT_KEY": files[0]})
 
 
 def main() -> None:
-    binary, cloud = sys.argv[1:3]
-    check = {"azure": check_azure, "google": check_google}[cloud]
-    isolate("tests.e2e.archive.clouds", install_azurite if cloud == "azure" else lambda: None)
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("cloud", choices=["azure", "google"])
+    parser.add_argument("--write-once", action="store_true")
+    arguments = parse(parser)
+    checks = select(checks_for(arguments.cloud), arguments)
+    is_azure = arguments.cloud == "azure"
+    isolate("tests.e2e.archive.clouds", install_azurite if is_azure else lambda: None)
+    check_cloud = check_azure if is_azure else check_google
     with tempfile.TemporaryDirectory() as directory:
-        check(Site(Path(binary).resolve(), Path(directory)))
+        check_cloud(checks, Site(arguments.mmapd, Path(directory)))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
 """Continuous backups to a real S3 server, under faults:  python3 -m tests.e2e.archive.faults PATH_TO_MMAPD"""
 
+import argparse
 import random
 import signal
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -17,6 +17,7 @@ from tests.e2e.archive.harness import (
     read,
     restore_command,
 )
+from tests.support.checks import absolute, named, parse, select, timed
 from tests.support.commands import Running, fake_clock, run
 from tests.support.nodes import Mmapd, wait_for
 
@@ -116,12 +117,19 @@ def retention_deletes_and_wrong_keys_are_reported(binary: Path) -> None:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    arguments = parse(parser)
+    checks = select(named(retention_deletes_and_wrong_keys_are_reported, total_loss_costs_at_most_ten_seconds,
+                          random_points_equal_the_history), arguments)
     isolate("tests.e2e.archive.faults")
-    binary = Path(sys.argv[1]).resolve()
     with tempfile.TemporaryDirectory() as directory, SeaweedFs(Path(directory)) as s3:
-        retention_deletes_and_wrong_keys_are_reported(binary)
-        total_loss_costs_at_most_ten_seconds(binary)
-        random_points_equal_the_history(binary, s3)
+        for name, check in checks.items():
+            with timed(name):
+                if check is random_points_equal_the_history:
+                    check(arguments.mmapd, s3)
+                else:
+                    check(arguments.mmapd)
 
 
 if __name__ == "__main__":

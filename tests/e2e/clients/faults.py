@@ -1,8 +1,6 @@
 """Runs one set of scenarios against every client, on a cluster with TLS whose nodes are killed, frozen and cut off.
 
-    python3 -m tests.e2e.clients.faults MMAPD NAME=DRIVER_COMMAND...
-
-The variable SCENARIO selects scenarios by a part of their name.
+    python3 -m tests.e2e.clients.faults MMAPD NAME=DRIVER_COMMAND... [CHECK...]
 
 A driver reads lines of `[COMMAND, NAME, TTL]`, and prints one line of JSON for each: the result, or `{"error": CODE}`.
 It finds its credentials in MMAPD_CACERT and MMAPD_TOKEN. Times are seconds since 1970.
@@ -18,6 +16,7 @@ It finds its credentials in MMAPD_CACERT and MMAPD_TOKEN. Times are seconds sinc
     unlock
 """
 
+import argparse
 import json
 import os
 import shlex
@@ -31,10 +30,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 from tests.e2e.clients.cluster import NODES, Cluster
+from tests.support.checks import absolute, parse, run_checks, select
 from tests.support.commands import ROOT, isolated
 from tests.support.nodes import wait_for
 
@@ -198,7 +197,7 @@ def each(teams: list[Team], *steps: Callable[[Team], object]) -> None:
     list(POOL.map(lambda team: [step(team) for step in steps], teams))
 
 
-def failover(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]) -> None:
+def failover(cluster: Cluster, teams: list[Team], fault: Callable[[Cluster, int], None]) -> None:
     """The node that all clients use fails. They carry on without it, and lose neither lock nor registration."""
     victim = cluster.leader()
     each(teams, lambda team: team.begin(victim, LONG_TTL))
@@ -220,7 +219,7 @@ def failover(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]) 
         team.hand_over()
 
     with counting(teams) as progress:
-        fault(victim)
+        fault(cluster, victim)
         each(teams, carry_on)
         progress()
         cluster.heal()
@@ -250,12 +249,12 @@ def paused_holder(cluster: Cluster, teams: list[Team]) -> None:
     each(teams, Team.wait_until_registered)
 
 
-def stranded_holder(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]) -> None:
+def stranded_holder(cluster: Cluster, teams: list[Team], fault: Callable[[Cluster, int], None]) -> None:
     """The holder's only node fails. The holder reports the loss before anybody else has the lock."""
     # A follower, because an election would extend the leases.
     victim = (cluster.leader() + 1) % 3
     each(teams, lambda team: team.begin(victim, SHORT_TTL, only_first=True), lambda team: team.holder.send("wait-lost"))
-    fault(victim)
+    fault(cluster, victim)
 
     def lose(team: Team) -> None:
         team.change()
@@ -285,7 +284,7 @@ def outage(cluster: Cluster, teams: list[Team]) -> None:
     each(teams, Team.wait_until_registered)
 
 
-def lone_cache(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]) -> None:
+def lone_cache(cluster: Cluster, teams: list[Team], fault: Callable[[Cluster, int], None]) -> None:
     """No other request makes the client switch nodes, so its watch has to notice the fault."""
     victim = (cluster.leader() + 1) % 3
 
@@ -298,35 +297,38 @@ def lone_cache(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]
         team.converge()
 
     each(teams, begin)
-    fault(victim)
+    fault(cluster, victim)
     each(teams, Team.change, Team.converge)
     cluster.heal()
 
 
-def main(binary: str, *drivers: str) -> None:
-    with Cluster(Path(binary)) as cluster:
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+    arguments = parse(parser)
+    commands = dict(word.split("=", 1) for word in arguments.checks if "=" in word)
+    arguments.checks = [word for word in arguments.checks if "=" not in word]
+    scenarios: dict[str, Callable[[Cluster, list[Team]], None]] = {}
+    for fault in [Cluster.kill, Cluster.freeze, Cluster.partition, Cluster.unplug]:
+        scenarios[f"failover: {fault.__name__} the leader"] = partial(failover, fault=fault)
+        scenarios[f"lone cache: {fault.__name__}"] = partial(lone_cache, fault=fault)
+    for fault in [Cluster.freeze, Cluster.partition]:
+        scenarios[f"stranded holder: {fault.__name__}"] = partial(stranded_holder, fault=fault)
+    scenarios |= {"paused holder": paused_holder, "outage": outage, "churn": churn}
+    scenarios = select(scenarios, arguments)
+    if not commands:
+        parser.error("name at least one driver")
+    # Only the first process of the new namespaces has this ID. No other process outlives it.
+    if os.getpid() != 1 or not arguments.isolated:
+        sys.exit(subprocess.call(isolated("tests.e2e.clients.faults", "--isolated", *sys.argv[1:]), cwd=ROOT))
+    with Cluster(arguments.mmapd) as cluster:
         cluster.ctl("role", "set", "app", "--prefix=app/")
         token = cluster.create_token("app")
-        commands = dict(driver.split("=", 1) for driver in drivers)
         teams = [Team(name, command, cluster, token) for name, command in commands.items()]
-        assert teams, __doc__
-        scenarios: dict[str, Callable[[Cluster, list[Team]], None]] = {}
-        for fault in [cluster.kill, cluster.freeze, cluster.partition, cluster.unplug]:
-            scenarios[f"failover: {fault.__name__} the leader"] = partial(failover, fault=fault)
-            scenarios[f"lone cache: {fault.__name__}"] = partial(lone_cache, fault=fault)
-        for fault in [cluster.freeze, cluster.partition]:
-            scenarios[f"stranded holder: {fault.__name__}"] = partial(stranded_holder, fault=fault)
-        scenarios |= {"paused holder": paused_holder, "outage": outage, "churn": churn}
-        chosen = [name for name in scenarios if os.environ.get("SCENARIO", "") in name]
-        assert chosen, f"SCENARIO matches none of {list(scenarios)}"
-        for name in chosen:
-            print(name)
-            scenarios[name](cluster, teams)
-        print(f"{len(chosen)} scenarios passed for {', '.join(team.name for team in teams)}")
+        run_checks(scenarios, cluster, teams)
+        print(f"{len(scenarios)} scenarios passed for {', '.join(team.name for team in teams)}")
 
 
 if __name__ == "__main__":
-    # Only the first process of the new namespaces has this ID. No other process outlives it.
-    if os.getpid() != 1 or sys.argv[1:2] != ["--isolated"]:
-        sys.exit(subprocess.call(isolated("tests.e2e.clients.faults", "--isolated", *sys.argv[1:]), cwd=ROOT))
-    main(*sys.argv[2:])
+    main()

@@ -6,6 +6,7 @@ Runs in a network namespace of its own, because the manifest has fixed ports. Ne
 Logs are left in target/etcd/logs/kubernetes-migration.
 """
 
+import argparse
 import json
 import shutil
 import subprocess
@@ -18,6 +19,7 @@ from tests.e2e.etcd import with_kubernetes as kubernetes
 from tests.e2e.etcd.deployment import Deployment
 from tests.e2e.etcd.many_resources import install_kubeadm
 from tests.support import commands
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.nodes import Store, environment, get, wait_for
 
 LOGS = install.LOGS / "kubernetes-migration"
@@ -115,19 +117,23 @@ def there_and_back(mmapd: Path) -> None:
         move(install.etcd(), 6)
 
 
-def main(mmapd: Path) -> int:
-    if sys.argv[2:] != ["--isolated"]:
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+    arguments = parse(parser)
+    checks = select(named(manifest, there_and_back), arguments)
+    if not arguments.isolated:
         for fetch in install.etcd, kubernetes.prepare, install_kubeadm:
             fetch()
         shutil.rmtree(LOGS, ignore_errors=True)
-        return subprocess.call(commands.isolated("tests.e2e.etcd.kubernetes_migration", mmapd, "--isolated"), cwd=commands.ROOT)
+        command = commands.isolated("tests.e2e.etcd.kubernetes_migration", arguments.mmapd, *checks, "--isolated")
+        return subprocess.call(command, cwd=commands.ROOT)
     commands.raise_loopback()
     commands.run("ip", "address", "add", ADDRESS, "dev", "lo")
-    for check in manifest, there_and_back:
-        check(mmapd)
-        print(f"{check.__name__}: ok")
+    run_checks(checks, arguments.mmapd)
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]).resolve()))
+    sys.exit(main())

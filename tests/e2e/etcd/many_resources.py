@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ from tests.e2e.etcd import install
 from tests.e2e.etcd import with_kubernetes as kubernetes
 from tests.e2e.etcd.with_kubernetes import Cluster, named
 from tests.support import commands
+from tests.support.checks import timed
 from tests.support.nodes import Mmapd, get
 
 CRDS = 1000
@@ -155,10 +155,9 @@ def main(binary: str) -> None:
         kubernetes.start(cluster, compaction="1m", controllers="namespace-controller,serviceaccount-controller")
         at_start = initializations(cluster)
         for step in kubeadm_preflight, custom_resources, rolling_restarts, killed_leader, large_namespace:
-            began = time.monotonic()
-            step(cluster)
-            cluster.check_alive()
-            print(f"{step.__name__.replace('_', ' ')}: {time.monotonic() - began:.1f} s", flush=True)
+            with timed(step.__name__):
+                step(cluster)
+                cluster.check_alive()
         verdict(cluster, at_start)
         stop.set()
         print(f"peak memory of a node: {peak.result()} MiB")

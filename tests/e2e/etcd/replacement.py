@@ -1,11 +1,10 @@
 """mmapd in etcd's place, with Debian's etcd and etcdctl: python3 -m tests.e2e.etcd.replacement MMAPD [CHECK...]"""
 
+import argparse
 import re
 import signal
 import subprocess
-import sys
 import tempfile
-import time
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from urllib.error import HTTPError
 
 from tests.e2e.etcd import install
 from tests.e2e.etcd.deployment import NAMES, SAVE, Deployment
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.commands import ROOT
 from tests.support.nodes import environment, free_port, get, wait_for
 
@@ -222,10 +222,14 @@ def certificates(mmapd: Path) -> None:
         assert [status(url + path) for url in probes for path in ("/metrics", "/v1/keys/a")] == [200, 404] * 2
 
 
-if __name__ == "__main__":
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    arguments = parse(parser)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    for check in configuration, members, learner_with_authentication, migration, migration_from_the_distribution, certificates:
-        if check.__name__ in sys.argv[2:] or not sys.argv[2:]:
-            began = time.monotonic()
-            check(Path(sys.argv[1]).resolve())
-            print(f"{check.__name__}: ok, {time.monotonic() - began:.1f} s", flush=True)
+    checks = named(configuration, members, learner_with_authentication, migration, migration_from_the_distribution, certificates)
+    run_checks(select(checks, arguments), arguments.mmapd)
+
+
+if __name__ == "__main__":
+    main()

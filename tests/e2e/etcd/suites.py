@@ -22,6 +22,7 @@ from xml.etree import ElementTree
 
 from tests.e2e.etcd import etcdctl, install
 from tests.support import commands
+from tests.support.checks import parse, select
 from tests.support.nodes import Etcd, Mmapd, Store, environment
 
 PORT = 2379
@@ -276,21 +277,18 @@ def print_table(kinds: list[str], results: Mapping[str, Mapping[str, Results]]) 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mmapd", type=Path, metavar="MMAPD", help="the program")
-    parser.add_argument("suites", nargs="*", metavar="SUITE", default=list(SUITES),
-                        help=f"{', '.join(SUITES)}; all by default")
     parser.add_argument("--only", choices=STORES, help="run one store, and compare nothing")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
-    args = parser.parse_intermixed_args()
-    if unknown := set(args.suites) - set(SUITES):
-        parser.error(f"no such suite: {', '.join(sorted(unknown))}")
+    args = parse(parser)
+    suites = list(select(SUITES, args))
     if args.inside:
-        run_inside(args.suites[0], args.only, args.mmapd)
+        run_inside(suites[0], args.only, args.mmapd)
         return 0
 
     kinds = [args.only] if args.only else list(STORES)
     install.etcd()
     results = {}
-    for name in args.suites:
+    for name in suites:
         SUITES[name].prepare()
         began = time.monotonic()
         # `etcdctl check perf` must not compete with the other store.

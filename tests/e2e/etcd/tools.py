@@ -10,14 +10,13 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 import tomllib
-from collections.abc import Callable
 from pathlib import Path
 
 from tests.e2e.etcd import install
 from tests.e2e.etcd.deployment import SAVE, Deployment
 from tests.e2e.etcd.replacement import rejects
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.commands import ROOT, isolated, raise_loopback
 from tests.support.nodes import free_port, get, wait_for
 
@@ -265,24 +264,19 @@ def piped_help(mmapd: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("mmapd", type=lambda path: Path(path).resolve())
-    parser.add_argument("checks", nargs="*")
-    parser.add_argument("--previous", type=lambda path: Path(path).resolve(), help="the previous release's binary")
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("--previous", type=absolute, help="the previous release's binary")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
-    args = parser.parse_intermixed_args()
+    args = parse(parser)
+    checks = named(etcd_put_back, restored_cluster, restored_member, oversized_role, options_of_distributions,
+                   implied_ipv6, piped_help)
+    checks["held_upgrade"] = lambda mmapd: held_upgrade(mmapd, args.previous)
+    checks = select(checks, args)
     if not args.isolated:
         install.etcd()
         sys.exit(subprocess.run(isolated("tests.e2e.etcd.tools", *sys.argv[1:], "--isolated"), cwd=ROOT, check=False).returncode)
     raise_loopback()
-    checks: dict[str, Callable[[Path], None]] = {
-        check.__name__: check
-        for check in (etcd_put_back, restored_cluster, restored_member, oversized_role, options_of_distributions,
-                      implied_ipv6, piped_help)}
-    checks["held_upgrade"] = lambda mmapd: held_upgrade(mmapd, args.previous)
-    for name in args.checks or checks:
-        began = time.monotonic()
-        checks[name](args.mmapd)
-        print(f"{name}: ok, {time.monotonic() - began:.1f} s", flush=True)
+    run_checks(checks, args.mmapd)
 
 
 if __name__ == "__main__":

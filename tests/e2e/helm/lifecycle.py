@@ -1,6 +1,6 @@
 """Installs, damages, scales, upgrades and restores releases of the chart while a client writes.
 
-    python3 -m tests.e2e.helm.lifecycle target/release/mmapd target/release/mmapctl [SCENARIO...] [--released DIRECTORY]
+    python3 -m tests.e2e.helm.lifecycle target/release/mmapd target/release/mmapctl [CHECK...] [--released DIRECTORY]
 
 Helm, the API server and the controller manager are real. Needs root, micromamba, ip, objdump and openssl.
 Everything runs in namespaces of its own. Logs are left in target/etcd/logs/helm.
@@ -31,6 +31,7 @@ from tests.e2e.helm import api, image, tools
 from tests.e2e.helm.kubelet import Kubelet
 from tests.e2e.helm.network import GATEWAY, Network, forward
 from tests.e2e.helm.release import NAME, Release, Writer
+from tests.support.checks import parse, select, timed
 from tests.support.commands import ROOT, run
 from tests.support.nodes import Etcd, Mmapd, get
 
@@ -659,15 +660,13 @@ def start_control_plane(binaries: Path, programs: Path, stack: ExitStack, logs: 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mmapd", type=Path)
     parser.add_argument("mmapctl", type=Path)
-    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=", ".join(SCENARIOS))
     parser.add_argument("--released", type=Path, help=f"a directory with VERSION/mmapd, for {', '.join(NEEDED_RELEASES)}")
-    arguments = parser.parse_args()
-    if unknown := set(arguments.scenarios) - SCENARIOS.keys():
-        parser.error(f"there is no scenario {', '.join(unknown)}")
-    released = {NEEDED_RELEASES[name] for name in arguments.scenarios or SCENARIOS if name in NEEDED_RELEASES}
+    arguments = parse(parser)
+    scenarios = select(SCENARIOS, arguments)
+    released = {NEEDED_RELEASES[name] for name in scenarios if name in NEEDED_RELEASES}
     if released and not arguments.released:
         parser.error(f"these scenarios need --released, with {' and '.join(sorted(released))}")
     # Downloads come first, because the namespace has no route to anywhere.
@@ -698,10 +697,10 @@ def main() -> None:
         forward((GATEWAY, 8333), lambda: ("127.0.0.1", 8333))
         # Runs before the API server is killed.
         stack.callback(api.STOPPING.set)
-        for name in arguments.scenarios or SCENARIOS:
-            scenario, version = SCENARIOS[name]
+        for name, (scenario, version) in scenarios.items():
             print(f"{name}, with Helm {version}")
-            scenario(Release(kubelet, helms[version], binaries, name))
+            with timed(name):
+                scenario(Release(kubelet, helms[version], binaries, name))
     print("helm: all scenarios passed")
 
 

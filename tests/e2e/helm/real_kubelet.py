@@ -13,7 +13,6 @@ import re
 import shutil
 import signal
 import tempfile
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -33,6 +32,7 @@ from tests.e2e.helm.lifecycle import (
 )
 from tests.e2e.helm.network import Network
 from tests.e2e.helm.release import NAME, BaseRelease
+from tests.support.checks import timed
 from tests.support.commands import Running, run
 
 LOGS = install.LOGS / "kubelet"
@@ -123,13 +123,12 @@ def scenario(release: BaseRelease, machine: Guest) -> None:
     install_chart(release)
     written = set()
     for step in STEPS:
-        began = time.monotonic()
-        key = f"steps/{step.__name__}"
-        release.wait(partial(release.request, "PUT", f"/v1/keys/{key}", "x"), "a write succeeds")
-        written.add(key)
-        step(release, machine)
-        assert {item["key"] for item in release.get("/v1/keys?prefix=steps/")["items"]} == written
-        print(f"{step.__name__.replace('_', ' ')}: {time.monotonic() - began:.0f} s")
+        with timed(step.__name__):
+            key = f"steps/{step.__name__}"
+            release.wait(partial(release.request, "PUT", f"/v1/keys/{key}", "x"), "a write succeeds")
+            written.add(key)
+            step(release, machine)
+            assert {item["key"] for item in release.get("/v1/keys?prefix=steps/")["items"]} == written
 
 
 def is_ready(cluster: Cluster) -> bool:

@@ -5,13 +5,14 @@
 Needs PyYAML, micromamba and promtool.
 """
 
+import argparse
 import base64
 import json
 import re
-import sys
 import tempfile
 import tomllib
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ import yaml  # type: ignore[import-untyped]
 from tests.e2e.helm import tools
 from tests.e2e.helm.kubelet import expand
 from tests.e2e.helm.lookup import serving
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.commands import ROOT, run
 from tests.support.nodes import Mmapd, environment
 
@@ -422,25 +424,15 @@ def check_exported_values(mmapd: Path) -> None:
 
 
 def main() -> None:
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    mmapd = Path(sys.argv[1]).resolve()
-    check_files()
-    check_defaults(mmapd)
-    check_other_values(mmapd)
-    check_platform_values()
-    check_session_affinity()
-    check_released_images()
-    check_permissions()
-    check_image_registry()
-    check_loopback_names()
-    check_quorum_guard()
-    check_access()
-    check_superseded_jobs()
-    check_recovery()
-    check_invalid_values()
-    check_exported_values(mmapd)
-    print("helm: the chart renders valid settings, and rejects invalid values")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    arguments = parse(parser)
+    checks = named(check_files, check_platform_values, check_session_affinity, check_released_images, check_permissions,
+                   check_image_registry, check_loopback_names, check_quorum_guard, check_access, check_superseded_jobs,
+                   check_recovery, check_invalid_values)
+    for check in check_defaults, check_other_values, check_exported_values:
+        checks[check.__name__] = partial(check, arguments.mmapd)
+    run_checks(select(checks, arguments))
 
 
 if __name__ == "__main__":

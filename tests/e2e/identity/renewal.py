@@ -13,6 +13,7 @@ CLIENTS is the directory in which `need_clients` of .ci/stages.sh has installed 
 Needs openssl. Logs are left in target/etcd/logs/identity.
 """
 
+import argparse
 import json
 import re
 import subprocess
@@ -21,10 +22,12 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from tests.e2e.identity.cluster import LOGS, Nodes
 from tests.e2e.identity.issuer import Issuer, TokenFile
+from tests.support.checks import absolute, parse, run_checks, select
 from tests.support.nodes import free_port, wait_for
 
 CLIENTS = ("mmapctl", "python", "typescript")
@@ -176,17 +179,23 @@ def rotated_tokens(workload: Workload) -> None:
     workload.expect_failures()
 
 
+def check(scenario: Callable[[Workload], None], mmapd: Path, mmapctl: Path, packages: Path) -> None:
+    with ExitStack() as stack:
+        empty = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        nodes = Nodes(mmapd, f"https://127.0.0.1:{free_port()}", empty, LOGS / scenario.__name__)
+        workload = Workload(stack.enter_context(nodes), mmapctl, packages, stack)
+        scenario(workload)
+        print(f"all clients followed {workload.written} writes, and stopped at the revocation")
+
+
 def main() -> None:
-    if len(sys.argv) != 4:
-        sys.exit(__doc__)
-    mmapd, mmapctl, packages = (Path(argument).resolve() for argument in sys.argv[1:])
-    for scenario in short_jwts, rotated_tokens:
-        with ExitStack() as stack:
-            empty = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            nodes = Nodes(mmapd, f"https://127.0.0.1:{free_port()}", empty, LOGS / scenario.__name__)
-            workload = Workload(stack.enter_context(nodes), mmapctl, packages, stack)
-            scenario(workload)
-            print(f"{scenario.__name__}: all clients followed {workload.written} writes, and stopped at the revocation")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("mmapctl", type=absolute)
+    parser.add_argument("clients", type=absolute)
+    arguments = parse(parser)
+    checks = {scenario.__name__: partial(check, scenario) for scenario in (short_jwts, rotated_tokens)}
+    run_checks(select(checks, arguments), arguments.mmapd, arguments.mmapctl, arguments.clients)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from typing import IO
 
 from tests.e2e.recipes.job_support import Case, await_listing, is_alive, run_cases, stat
 from tests.e2e.recipes.network import isolate
+from tests.support.checks import parse, select
 from tests.support.commands import raise_loopback, run
 from tests.support.nodes import Mmapd, free_port, wait_for
 
@@ -351,16 +352,17 @@ CORRECTED: dict[str, Callable[[Case], None]] = {
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser()
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--previous", type=Path)
-    arguments = parser.parse_args()
+    arguments = parse(parser)
+    cases = select(UNCHANGED | POSTGRESQL if arguments.previous else {**UNCHANGED, **CORRECTED}, arguments)
     with Mmapd(arguments.binary) as node:
         if arguments.previous:
             for binary in arguments.previous, arguments.binary:
-                run_cases(node, binary, UNCHANGED | POSTGRESQL, at_once=4)
+                run_cases(node, binary, cases, at_once=4)
         else:
-            run_cases(node, arguments.binary, {**UNCHANGED, **CORRECTED}, at_once=8)
+            run_cases(node, arguments.binary, cases, at_once=8)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+from tests.support.checks import timed
 from tests.support.commands import run
 from tests.support.nodes import Mmapd, environment, wait_for
 
@@ -74,7 +75,8 @@ def run_cases(node: Mmapd, binary: Path, cases: Mapping[str, Callable[[Case], No
     def passes(name: str) -> bool:
         case = Case(node, binary)
         try:
-            cases[name](case)
+            with timed(name):
+                cases[name](case)
         except (AssertionError, OSError, RuntimeError, subprocess.SubprocessError):
             print(f"FAILED: {name}\n{traceback.format_exc()}{os.linesep.join(case.lines('said'))}")
             return False

@@ -3,18 +3,18 @@
 The workers share a file lock, which the next holder must get at once. `--deadlines` selects the events that take a TTL.
 """
 
+import argparse
 import os
 import resource
 import signal
 import subprocess
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 from tests.e2e.recipes.job_support import Case, await_listing, is_alive, run_cases, stat
 from tests.e2e.recipes.network import isolate
+from tests.support.checks import absolute, parse, select
 from tests.support.commands import raise_loopback
 from tests.support.nodes import Mmapd, wait_for
 
@@ -119,15 +119,20 @@ def check(kind: str, event: Event, case: Case) -> None:
     os.kill(daemon, signal.SIGKILL)
 
 
-def main(binary: str, *flags: str) -> None:
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("--deadlines", action="store_true")
+    arguments = parse(parser)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    events = DEADLINES if "--deadlines" in flags else EVENTS
+    events = DEADLINES if arguments.deadlines else EVENTS
     cases = {f"{kind}: {name}": partial(check, kind, event) for name, event in events.items() for kind in KINDS}
-    with Mmapd(binary) as node:
-        run_cases(node, Path(binary), cases, at_once=16)
+    cases = select(cases, arguments)
+    with Mmapd(arguments.mmapd) as node:
+        run_cases(node, arguments.mmapd, cases, at_once=16)
 
 
 if __name__ == "__main__":
     isolate("tests.e2e.recipes.job_table")
     raise_loopback()
-    main(*sys.argv[1:])
+    main()

@@ -5,12 +5,12 @@
 UPGRADE_SEED repeats the keys and values of an earlier run. The nodes' logs are left in target/upgrade.
 """
 
+import argparse
 import json
 import os
 import random
 import shutil
 import signal
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -18,6 +18,7 @@ from pathlib import Path
 
 from tests.e2e.upgrade.cluster import NODES, PATIENCE, Cluster
 from tests.e2e.upgrade.load import PREFIX, Change, Load, events
+from tests.support.checks import absolute, named, parse, run_checks, select
 from tests.support.commands import ROOT
 from tests.support.nodes import wait_for
 
@@ -247,12 +248,14 @@ def rolled_back(current: Path, previous: Path, seed: int) -> None:
 
 
 def main() -> None:
-    current, previous = (Path(path).resolve() for path in sys.argv[1:3])
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=absolute)
+    parser.add_argument("previous", type=absolute)
+    arguments = parse(parser)
+    checks = select(named(direct, rolled_back), arguments)
     seed = int(os.environ.get("UPGRADE_SEED", random.randrange(1 << 32)))
-    scenarios = {"direct": direct, "rolled_back": rolled_back}
-    for name in sys.argv[3:] or scenarios:
-        print(f"{name}, UPGRADE_SEED={seed}", flush=True)
-        scenarios[name](current, previous, seed)
+    print(f"UPGRADE_SEED={seed}", flush=True)
+    run_checks(checks, arguments.mmapd, arguments.previous, seed)
 
 
 if __name__ == "__main__":

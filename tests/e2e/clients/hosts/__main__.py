@@ -12,13 +12,10 @@ from pathlib import Path
 
 from tests.e2e.clients.hosts.harness import Host, check
 from tests.e2e.clients.hosts.upgrade import check_upgrade
+from tests.support.checks import absolute
 
 # Each language has a module here, with the functions `hosts` and `plain`.
 PACKAGES = {"python": "mmapd-*.whl", "javascript": "mmapd-*.tgz"}
-
-
-def absolute(path: str) -> Path:
-    return Path(path).resolve()
 
 
 def main() -> None:
