@@ -71,7 +71,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-FOLDERS = ["", "docs", "docs/recipes", "deploy", "benches", "clients/go", "clients/python", "clients/typescript", "tests/difftest", "tests/e2e/etcd", "tests/docs/rehearsals"]
+FOLDERS = ["", "docs", "docs/recipes", "deploy", "benches", "clients/go", "clients/python", "clients/typescript", "tests", "tests/difftest", "tests/e2e/etcd", "tests/docs/rehearsals"]
 ALERTS = "deploy/prometheus/alerts.yml"
 RUNBOOK = "docs/runbook.md"
 REHEARSALS = {f"docs/{path.name}": str(path.relative_to(ROOT)) for path in sorted(ROOT.glob("tests/docs/rehearsals/*.md"))}
