@@ -41,7 +41,7 @@ stage() {
 }
 
 # skip PREREQUISITE REASON: the current stage cannot run. This fails unless ALLOW_SKIP lists the prerequisite.
-# tests/processes/skip.rs has the same rule for single tests.
+# tests/processes/harness/skip.rs has the same rule for single tests.
 skip() {
     local allowed=",${ALLOW_SKIP:-},"
     [[ ${allowed// /} == *",$1,"* ]] || fail "$current cannot run here: $2. To skip it, add \`$1\` to ALLOW_SKIP"

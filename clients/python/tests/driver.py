@@ -1,4 +1,4 @@
-"""Runs the commands of tests/e2e/clients/faults.py, which describes them, with the `blocking` or the `asyncio` client."""
+"""Runs the commands of tests/e2e/clients/faults.py, which describes them, with the `blocking` or `asyncio` client."""
 
 import asyncio
 import inspect

@@ -1,4 +1,4 @@
-"""Reads the keys of a prefix as one nested document. All clients share the cases of tests/fixtures/typed-values.json."""
+"""Reads a prefix's keys as one nested document. All clients share the cases in tests/fixtures/typed-values.json."""
 
 import json
 from contextlib import suppress
