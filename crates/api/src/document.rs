@@ -1,7 +1,7 @@
 //! Rebuilds a nested, typed document from the keys of a folder.
 //!
 //! The Python and TypeScript clients and the dashboard implement the same rules. All are tested with
-//! `tests/clients/typed-values.json`.
+//! `tests/fixtures/typed-values.json`.
 
 use std::fmt;
 

@@ -73,7 +73,8 @@ const roundTrip = (json) =>
   );
 
 test("an export reads values as the clients do", () => {
-  for (const { name, keys, document, error_key } of JSON.parse(readFileSync("../../tests/clients/typed-values.json"))) {
+  const cases = JSON.parse(readFileSync("../../tests/fixtures/typed-values.json"));
+  for (const { name, keys, document, error_key } of cases) {
     const entries = keys.map(({ key, value_base64, ...item }) => [
       page.fromText(`p/${key}`),
       value_base64 ? { ...item, value: value_base64, encoding: "base64" } : item,

@@ -6,15 +6,18 @@ import { once } from "node:events";
 import { mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, get, request } from "node:http";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { pipeline } from "node:stream/promises";
 import { setTimeout as pause } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 
+const target = fileURLToPath(new URL("../../../target", import.meta.url));
+
 export const PATIENCE = 30_000;
-export const results = resolve("../../target/dashboard");
+export const results = join(target, "dashboard");
 export const home = mkdtempSync(join(tmpdir(), "mmapd-dashboard-"));
-export const program = process.env.PROGRAM ?? resolve("../../target/release/mmapd");
+export const program = process.env.PROGRAM ?? join(target, "release/mmapd");
 const all = [];
 
 mkdirSync(results, { recursive: true });

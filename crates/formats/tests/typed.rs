@@ -29,7 +29,7 @@ fn rejects(format: Format, text: &str, options: Options<'_>, cause: &str) {
 #[test]
 fn the_shared_vectors_give_their_documents() {
     let vectors: Vec<Value> =
-        serde_json::from_str(include_str!("../../../tests/clients/typed-values.json"))
+        serde_json::from_str(include_str!("../../../tests/fixtures/typed-values.json"))
             .expect("JSON");
     assert!(!vectors.is_empty());
     for vector in vectors {

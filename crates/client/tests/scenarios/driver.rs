@@ -1,4 +1,4 @@
-//! Runs the commands of `tests/clients/faults.py`, which describes them, with the Rust client.
+//! Runs the commands of `tests/e2e/clients/faults.py`, which describes them, with the Rust client.
 
 use std::time::{Duration, SystemTime};
 

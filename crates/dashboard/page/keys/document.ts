@@ -137,7 +137,7 @@ export function replacedFolders(settings: Settings): Bytes[] {
 /** Consul marks a folder with an empty value. */
 export const isMarker = (key: Bytes, size?: number): boolean => !size && (!key || key.endsWith("/"));
 
-/** A value as JSON, by the rules of tests/clients/typed-values.json. null: it is binary, or invalid for its type. */
+/** A value as JSON, by the rules of tests/fixtures/typed-values.json. null: it is binary, or invalid for its type. */
 function jsonOf(item: Value): string | null {
   if (isBinary(item)) return null;
   const [text, type] = [item.value ?? "", item.content_type ?? ""];
