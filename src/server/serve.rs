@@ -167,7 +167,7 @@ async fn run(
     if let Some(dir) = &config.etcd.data_dir {
         tasks::spawn(super::etcd_member::announce(handle.clone(), dir.clone()));
     }
-    let started = resources.archiver.start(&config, handle.clone());
+    let started = resources.backup_threads.start(&config, handle.clone());
     started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
     let workers = [
         (Handle::current(), standby.serving),
@@ -232,7 +232,7 @@ async fn run(
         notify("STOPPING=1");
     }
     let shutdown = async {
-        resources.archiver.prepare_stop().await;
+        resources.backup_threads.prepare_stop().await;
         let drained = tokio::time::timeout(config.http.drain_timeout, async {
             handle.drain().await;
             // This fails only if the HTTP server has already ended.
@@ -242,7 +242,7 @@ async fn run(
         if drained.await.is_err() {
             tracing::warn!("requests were still in flight at the deadline");
         }
-        resources.archiver.stop().await;
+        resources.backup_threads.stop().await;
         node.stop().await
     };
     tokio::select! {
@@ -348,7 +348,7 @@ async fn run_upkeep(resources: Resources) {
         ticks.tick().await;
         metrics::upkeep();
         resources.audit.upkeep();
-        resources.archiver.publish_metrics();
+        resources.backup_threads.publish_metrics();
     }
 }
 

@@ -87,9 +87,9 @@ pub async fn join(context: &RequestContext, request: BackupProbe) -> Result<(), 
 }
 
 async fn open(context: &RequestContext, settings: &Stored) -> Result<Option<Arc<Probe>>, String> {
-    let archiver = context.archiver.clone();
+    let backup_threads = context.backup_threads.clone();
     let settings = settings.clone();
-    Ok(blocking(move || archiver.probe(&settings)).await?.map(Arc::new))
+    Ok(blocking(move || backup_threads.probe(&settings)).await?.map(Arc::new))
 }
 
 async fn run<T: Send + 'static>(

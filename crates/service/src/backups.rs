@@ -152,14 +152,14 @@ pub async fn request_full(operation: &Operation<'_>) -> Result<u64, ApiError> {
     audit::describe(context, "backup", || "to the archive".into());
     let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
     let after = operation.reader().view(context, options).await?.applied().0;
-    if context.archiver.status().url.is_none() {
+    if context.backup_threads.status().url.is_none() {
         let why = "continuous backups are disabled: run `mmapctl backups enable URL`";
         return Err(ApiError::Unprocessable(why.into()));
     }
     let request =
         |record: &mut Record| record.requested_after = record.requested_after.max(Some(after));
     update_record(handle, operation.time_left(), request).await?;
-    context.archiver.wake();
+    context.backup_threads.wake();
     Ok(after)
 }
 

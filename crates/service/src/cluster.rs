@@ -55,7 +55,7 @@ pub fn alarms(context: &RequestContext) -> Vec<Alarm> {
         (Alarm::SettingsDiffer, super::cluster_settings::differ(context)),
         (Alarm::DuplicateMember, !context.handle.duplicate_members().is_empty()),
         (Alarm::Audit, context.audit.problem().is_some()),
-        (Alarm::Backup, context.archiver.problem().is_some()),
+        (Alarm::Backup, context.backup_threads.problem().is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()

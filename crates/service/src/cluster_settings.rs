@@ -208,7 +208,7 @@ async fn compare(context: &RequestContext, stored: &Stored) -> Settings {
 
 /// The destination and recipients, which the archive's record supplies where files do not.
 fn used_by_archive(context: &RequestContext) -> Stored {
-    let Some(target) = context.archiver.target() else { return Stored::new() };
+    let Some(target) = context.backup_threads.target() else { return Stored::new() };
     let mut values = target.access;
     values.insert("backup.url".into(), target.url);
     values.insert("backup.encrypt_to".into(), target.recipients);
@@ -258,7 +258,7 @@ pub async fn change(
         // An error would claim that the settings are unchanged. The advice just stays.
         drop(backups::confirm_url(handle, timeout).await);
     }
-    context.archiver.wake();
+    context.backup_threads.wake();
     Ok(compare(context, &stored).await)
 }
 

@@ -86,7 +86,7 @@ async fn record_once(
 pub(crate) async fn record_conflicting_clusters(context: RequestContext) {
     let handle = &context.handle;
     let kind = EventKind::SecondCluster;
-    while let Some(clusters) = context.archiver.next_conflicting_clusters().await {
+    while let Some(clusters) = context.backup_threads.next_conflicting_clusters().await {
         // Reading the whole table is rarely necessary.
         let is_new = handle.local_view().is_ok_and(|view| {
             let row = view.catalog_row(Table::Events, RIVALS).unwrap_or_default();

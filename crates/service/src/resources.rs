@@ -22,7 +22,7 @@ pub struct Resources {
     pub log_filter: Switch,
     /// Does nothing until it is started.
     pub audit: Audit,
-    pub archiver: archive::BackupThreads,
+    pub backup_threads: archive::BackupThreads,
     pub health: Monitor,
     pub memory: Arc<Memory>,
     /// Empty unless the settings were loaded from files.
@@ -44,7 +44,7 @@ impl Resources {
             credentials,
             log_filter: Switch::new(config.log.level.filter()),
             audit: Audit::default(),
-            archiver: archive::BackupThreads::default(),
+            backup_threads: archive::BackupThreads::default(),
             health: Monitor::default(),
             memory: Memory::new(config),
             origins: Origins::new(),

@@ -105,7 +105,7 @@ pub(crate) async fn status(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<BackupsBody>, HttpError> {
-    from_leader(&context, request, &BackupsRequest, || context.archiver.status()).await
+    from_leader(&context, request, &BackupsRequest, || context.backup_threads.status()).await
 }
 
 /// Archives at the backup URL
@@ -123,7 +123,7 @@ pub(crate) async fn archives(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<Archives>, HttpError> {
-    from_leader(&context, request, &ArchivesRequest, || context.archiver.archives()).await
+    from_leader(&context, request, &ArchivesRequest, || context.backup_threads.archives()).await
 }
 
 /// Responds with `local` on the leader. A follower sends `relayed` to the leader.
@@ -184,7 +184,7 @@ pub(crate) async fn node_status(
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let unused = || NodeBackups { node: context.node().id(), ..NodeBackups::default() };
-    Ok(Json(context.archiver.node_status().unwrap_or_else(unused)))
+    Ok(Json(context.backup_threads.node_status().unwrap_or_else(unused)))
 }
 
 /// Pieces of a body that a thread reads.

@@ -57,7 +57,7 @@ pub async fn observations(context: &RequestContext) -> Observations {
         tokens_file: auth.tokens_file,
         cluster_settings: settings.into_iter().map(|it| (it.name, it.value)).collect(),
         raft_settings: raft_settings.map(|(name, value)| (name.to_owned(), value)).into(),
-        backups: context.archiver.evidence(),
+        backups: context.backup_threads.evidence(),
         writers: context.activity.writers(Instant::now()),
         connections: Some(context.connections.usage(&context.config)),
         stalled: status.members.iter().find(|it| it.is_self).and_then(cluster::stalled),
