@@ -73,7 +73,7 @@ pub(super) async fn check_boolean(
     key: &[u8],
     value: &[u8],
 ) -> Result<(), Failure> {
-    if !matches!(value.trim_ascii(), b"False" | b"FALSE" | b"no" | b"No" | b"off" | b"Off") {
+    if !formats::is_word_for_false(value.trim_ascii()) {
         return Ok(());
     }
     let current_type = async {

@@ -30,6 +30,7 @@ pub use exports::{
     wrapped_names,
 };
 use folders::Item;
+pub use scalar::is_word_for_false;
 pub use warnings::name_keys;
 use warnings::{Warning, Warnings};
 

@@ -45,6 +45,13 @@ pub(crate) fn reads_back(text: &str) -> bool {
     }
 }
 
+/// Whether this is a word that people write for `false`, but that is not JSON. Programs take it for true
+/// if it is stored as a string.
+#[must_use]
+pub fn is_word_for_false(text: &[u8]) -> bool {
+    matches!(text, b"False" | b"FALSE" | b"no" | b"No" | b"off" | b"Off")
+}
+
 fn number(text: &str) -> Option<String> {
     for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2)] {
         if let Some(digits) = text.strip_prefix(prefix).filter(|it| !it.starts_with('+')) {

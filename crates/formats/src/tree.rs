@@ -7,7 +7,7 @@ use api::document::assemble;
 use serde::de::IgnoredAny;
 
 use crate::json::quoted;
-use crate::scalar::{Scalar, reads_back, resolve};
+use crate::scalar::{Scalar, is_word_for_false, reads_back, resolve};
 use crate::warnings::{Warning, Warnings};
 use crate::{FILE_MAX, Format, Invalid, Setting};
 
@@ -154,7 +154,7 @@ impl<'a> Flattener<'a> {
             Scalar::Json(_) | Scalar::AmbiguousNumber => {
                 noted.warnings.insert(Warning::TypeLost);
             }
-            Scalar::Ambiguous if matches!(text, "no" | "No" | "off" | "Off") => {
+            Scalar::Ambiguous if is_word_for_false(text.as_bytes()) => {
                 noted.is_misread = true;
             }
             Scalar::Ambiguous if self.typed => {
