@@ -42,7 +42,7 @@ pub use byte_budget::{ByteBudget, ByteShare};
 pub use connections::ConnectionCount;
 pub use limit_log::{limit_reached, sample};
 pub use long_reads::{SLICE, Slice};
-pub use memory::{Charge, Memory, Purpose};
+pub use memory::{Charge, Memory, Overdraft, Purpose};
 pub use pool::Permit;
 pub use tenant::{Tenant, TenantId, address_group};
 
@@ -240,7 +240,10 @@ pub fn txn_charge(context: &RequestContext, parts: usize) -> Result<Option<Charg
 }
 
 /// A write's place in a queue, and the cost with which it has joined.
-type QueuedWrite = (oneshot::Receiver<Turn>, Cost);
+pub(super) struct QueuedWrite {
+    later: oneshot::Receiver<Turn>,
+    cost: Cost,
+}
 
 /// The queue for `command`, and its cost there.
 #[inline]
@@ -250,7 +253,8 @@ fn queue_for<'a>(context: &'a RequestContext, command: &Command) -> (&'a Arc<Que
         return (renewals, Cost::known(ids.len() as u64));
     }
     let is_release = matches!(command, Command::Unlock { .. } | Command::Revoke { .. });
-    (if is_release { releases } else { writes }, write_cost::of(command, &context.handle))
+    let queue = if is_release { releases } else { writes };
+    (queue, write_cost::of(command, &context.handle))
 }
 
 /// The caller's turn to propose `command`, or what to pass to [`wait_for_turn`].
@@ -259,7 +263,7 @@ pub(super) fn write_turn<'a>(
     command: &Command,
 ) -> Result<WriteTurn<'a>, QueuedWrite> {
     let (queue, cost) = queue_for(context, command);
-    let turn = queue.join(caller(context), cost).map_err(|later| (later, cost))?;
+    let turn = queue.join(caller(context), cost).map_err(|later| QueuedWrite { later, cost })?;
     Ok(WriteTurn::new(&context.handle, turn, cost.units))
 }
 
@@ -268,10 +272,11 @@ pub(super) fn write_turn<'a>(
 pub(super) async fn wait_for_turn<'a>(
     context: &'a RequestContext,
     command: &Command,
-    (later, cost): QueuedWrite,
+    QueuedWrite { later, cost }: QueuedWrite,
     timeout: &mut Duration,
 ) -> Result<WriteTurn<'a>, ApiError> {
-    let (start, _timer) = (Instant::now(), context.origin.timings.start(Phase::Queue));
+    let start = Instant::now();
+    let _timer = context.origin.timings.start(Phase::Queue);
     let waited = async {
         let turn = later.await.ok()?;
         // The writes ahead of this one may have filled its ranges.
@@ -284,7 +289,9 @@ pub(super) async fn wait_for_turn<'a>(
     };
     let Ok(Some((turn, cost))) = tokio::time::timeout_at(wait_deadline(*timeout), waited).await
     else {
-        context.handle.status().leader.ok_or(WriteError::NoLeader)?;
+        if context.handle.status().leader.is_none() {
+            return Err(WriteError::NoLeader.into());
+        }
         return Err(overloaded(context, "limits.request_timeout"));
     };
     *timeout = timeout.saturating_sub(start.elapsed());
@@ -298,7 +305,8 @@ pub(super) fn allowance(context: &RequestContext) -> Allowance {
 
 /// Admits the result that a write with an idempotency key will store. No quota counts results.
 pub(super) fn admit_outcome(context: &RequestContext, request: &Request) -> Result<(), ApiError> {
-    let (bytes, quota) = (context.config.storage.idempotency_bytes, context.handle.quota());
+    let bytes = context.config.storage.idempotency_bytes;
+    let quota = context.handle.quota();
     let excess = context.handle.stale_view().excess_outcomes(request, bytes, quota)?;
     let Some(excess) = excess else { return Ok(()) };
     limit_reached("storage.idempotency_bytes");
@@ -422,13 +430,15 @@ pub async fn watch_permit(
     selectors: &[Selector],
     timeout: &mut Duration,
 ) -> Result<WatchPermit, ApiError> {
-    let (caller, catch_ups) = (caller(context), Arc::clone(&context.budgets.catch_ups));
-    let _permit = context.budgets.watches.acquire(caller).ok_or_else(|| {
+    let caller = caller(context);
+    let catch_ups = Arc::clone(&context.budgets.catch_ups);
+    let Some(_permit) = context.budgets.watches.acquire(caller) else {
         limit_reached("limits.watches");
-        ApiError::TooManyWatches
-    })?;
+        return Err(ApiError::TooManyWatches);
+    };
     // The request, the permission and the index of watches each have a copy of the keys.
-    let key_bytes = |it: KeyRange| 3 * (it.start.len() + it.end.map_or(0, |end| end.len())) as u64;
+    let key_bytes =
+        |range: KeyRange| 3 * (range.start.len() + range.end.map_or(0, |end| end.len())) as u64;
     let bytes: u64 = selectors.iter().map(|it| SELECTOR_BYTES + key_bytes(it.range())).sum();
     let _charge = charge(context, WATCH_BYTES + bytes, timeout).await?;
     let memory = Arc::clone(&context.budgets.memory);

@@ -23,7 +23,7 @@ use super::release::Balancers;
 use credentials::auth::LastBearer;
 use service::Release;
 use service::admission::{
-    Charge, ConnectionCount, Memory, Purpose, Tenant, TenantId, limit_reached,
+    Charge, ConnectionCount, Memory, Overdraft, Purpose, Tenant, TenantId, limit_reached,
 };
 use telemetry::metrics;
 
@@ -38,8 +38,9 @@ const CONNECTION_BYTES: u64 = 32 << 10;
 const STREAM_BYTES: u64 = 16 << 10;
 /// The time that evicted connections get to free their memory.
 const RECLAIM_PAUSE: Duration = Duration::from_millis(10);
-/// How often, and for how long at most, a new connection waits for the node to read an older one.
-const BACKLOG_POLL: (Duration, u32) = (Duration::from_millis(1), 1000);
+/// The interval and the number of checks while a new connection waits for the node to read an older one.
+const BACKLOG_POLL: Duration = Duration::from_millis(1);
+const BACKLOG_POLLS_MAX: u32 = 1000;
 /// How many idle connections of a caller are compared to find one that has been idle for long.
 /// Comparing ten thousand would cost more than accepting a connection.
 const COMPARED: usize = 256;
@@ -96,6 +97,10 @@ impl Groups {
         }
     }
 
+    fn len_of(&self, group: TenantId) -> usize {
+        self.groups.get(&group).map_or(0, BTreeMap::len)
+    }
+
     fn members(&self, group: TenantId) -> impl Iterator<Item = &Arc<Connection>> {
         self.groups.get(&group).into_iter().flat_map(BTreeMap::values)
     }
@@ -144,12 +149,24 @@ struct State {
 }
 
 /// Counts in [`Connection::unsent`] until it is dropped.
-struct Unsent(Arc<Connection>, u64);
+struct Unsent {
+    connection: Arc<Connection>,
+    bytes: u64,
+}
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        self.0.unsent.fetch_sub(self.1, Ordering::Relaxed);
+        self.connection.unsent.fetch_sub(self.bytes, Ordering::Relaxed);
     }
+}
+
+/// An identified connection that may be evicted for another one.
+struct Candidate<'a> {
+    connection: &'a Arc<Connection>,
+    /// How many connections its caller has.
+    group_len: usize,
+    /// [`Connection::waits_since`] at the time of the comparison.
+    waits_since: u64,
 }
 
 impl Table {
@@ -204,11 +221,11 @@ impl Table {
         };
         // Lets the tasks of earlier connections notice their first bytes.
         tokio::task::yield_now().await;
-        for _ in 0..BACKLOG_POLL.1 {
+        for _ in 0..BACKLOG_POLLS_MAX {
             if !is_behind() {
                 return;
             }
-            tokio::time::sleep(BACKLOG_POLL.0).await;
+            tokio::time::sleep(BACKLOG_POLL).await;
         }
     }
 
@@ -263,7 +280,7 @@ impl Table {
     /// Whenever `limits.memory` is overdrawn, evicts connections of the caller that holds most.
     pub(super) async fn reclaim_forever(&self) {
         loop {
-            let (caller, excess) = self.memory.overdraft().await;
+            let Overdraft { caller, excess } = self.memory.overdraft().await;
             limit_reached("limits.memory");
             self.open().evict_largest(caller, excess);
             tokio::time::sleep(RECLAIM_PAUSE).await;
@@ -292,9 +309,11 @@ impl Open {
 
     /// The oldest connection of the largest pending group.
     fn oldest_pending(&self) -> Option<&Arc<Connection>> {
-        let groups = self.pending.groups.values();
-        let oldest = groups.filter_map(|group| Some((group.len(), group.values().next()?)));
-        oldest.max_by_key(|(len, it)| (*len, Reverse(it.id))).map(|(_, it)| it)
+        let largest = self.pending.groups.values().max_by_key(|group| {
+            let oldest_id = group.keys().next();
+            (group.len(), Reverse(oldest_id))
+        })?;
+        largest.values().next()
     }
 
     fn evict_pending(&mut self) -> bool {
@@ -306,30 +325,46 @@ impl Open {
     /// Makes room for a connection of `caller`, at the expense of the eligible caller that has most.
     /// A busy connection is evicted only if its caller is left with at least as many as `caller`.
     fn evict_for(&mut self, caller: TenantId, is_eligible: impl Fn(TenantId) -> bool) -> bool {
-        let groups = &self.identified.groups;
-        let own = groups.get(&caller).filter(|_| caller != TenantId::NODE).map_or(0, BTreeMap::len);
-        let candidates = groups
+        let own = if caller == TenantId::NODE { 0 } else { self.identified.len_of(caller) };
+        let may_evict_busy = |group_len: usize| group_len > own + 1;
+        let victim = self
+            .identified
+            .groups
             .iter()
             .filter(|(id, group)| **id != TenantId::NODE && is_eligible(**id) && group.len() >= own)
-            .flat_map(|(_, group)| {
-                let all = group.range(self.last_evicted..).chain(group.range(..self.last_evicted));
-                let all = all.map(|(_, it)| (group.len(), it.waits_since(), it));
-                let fallback = all.clone().next().filter(|_| group.len() > own + 1);
-                all.filter(|(_, since, _)| *since != BUSY).take(COMPARED).chain(fallback)
-            });
-        let victim = candidates.max_by_key(|(len, since, _)| (*len, Reverse(*since)));
-        let Some((len, since, victim)) = victim else { return false };
-        // An idle connection may have received a request since.
-        let order = Ordering::Relaxed;
-        if victim.waits_since.compare_exchange(since, CLOSED, order, order).is_err()
-            && len <= own + 1
-        {
+            .flat_map(|(_, group)| self.candidates(group, may_evict_busy(group.len())))
+            .max_by_key(|candidate| (candidate.group_len, Reverse(candidate.waits_since)));
+        let Some(Candidate { connection, group_len, waits_since }) = victim else { return false };
+        // An idle connection may have received a request since the comparison.
+        let is_unchanged = connection
+            .waits_since
+            .compare_exchange(waits_since, CLOSED, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok();
+        if !is_unchanged && !may_evict_busy(group_len) {
             return false;
         }
-        let victim = Arc::clone(victim);
+        let victim = Arc::clone(connection);
         self.last_evicted = victim.id;
         self.evict(&victim);
         true
+    }
+
+    /// Up to [`COMPARED`] idle connections of one caller, beginning at `last_evicted`. With
+    /// `may_evict_busy`, the first connection from there is a candidate even if it is busy.
+    fn candidates<'a>(
+        &self,
+        group: &'a BTreeMap<u64, Arc<Connection>>,
+        may_evict_busy: bool,
+    ) -> impl Iterator<Item = Candidate<'a>> + use<'a> {
+        let rotated = group.range(self.last_evicted..).chain(group.range(..self.last_evicted));
+        let all = rotated.map(|(_, connection)| Candidate {
+            connection,
+            group_len: group.len(),
+            waits_since: connection.waits_since(),
+        });
+        let fallback = if may_evict_busy { all.clone().next() } else { None };
+        let idle = all.filter(|candidate| candidate.waits_since != BUSY);
+        idle.take(COMPARED).chain(fallback)
     }
 
     /// Evicts the caller's largest connections, until they are estimated to hold `bytes`.
@@ -402,8 +437,8 @@ impl Connection {
         since != CLOSED
     }
 
-    /// Since then, only one request has preceded the latest. `None` for the first request, and if
-    /// requests overlap.
+    /// When the connection began to wait for the request before the latest one. `None` for the first
+    /// request, and if requests overlap.
     pub(crate) fn quiet_since(&self) -> Option<std::time::Instant> {
         let [latest, before] = self.previous_waits.each_ref().map(|it| it.load(Ordering::Relaxed));
         let has_waited = latest.max(before) < CLOSED;
@@ -441,8 +476,8 @@ impl Connection {
 
     /// Puts a part of a response on `charge` until it is sent. `None`: the caller may not hold it.
     pub(super) fn hold(self: &Arc<Self>, charge: Charge, data: Bytes) -> Option<Bytes> {
-        let unsent = Unsent(Arc::clone(self), data.len() as u64);
-        self.unsent.fetch_add(unsent.1, Ordering::Relaxed);
+        let unsent = Unsent { connection: Arc::clone(self), bytes: data.len() as u64 };
+        self.unsent.fetch_add(unsent.bytes, Ordering::Relaxed);
         charge.hold(data, unsent).ok()
     }
 
@@ -500,7 +535,7 @@ impl Connection {
             Place::Pending(_) => {
                 let mut trial = self.table.memory.charge(caller);
                 // A caller whose memory is taken by its requests may connect, and then waits.
-                let own = open.identified.groups.get(&caller).map_or(0, BTreeMap::len) as u64;
+                let own = open.identified.len_of(caller) as u64;
                 let has_many = own * self.table.connection_bytes > self.table.memory.limit() / 8;
                 let purpose = if has_many { Purpose::Connection } else { Purpose::Essential };
                 if trial.try_resize(bytes, purpose).is_err() {

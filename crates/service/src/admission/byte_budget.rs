@@ -109,13 +109,25 @@ pub struct ByteShare {
 /// The state of a share that was refused.
 #[derive(Debug, Default)]
 struct Wait {
-    /// The bytes and copies that it has yet to get.
-    wanted: Option<(u64, u64)>,
+    wanted: Option<Wanted>,
     lacks: Lacks,
     /// Kept after the wait, so that a read that turns out to need more is still the first.
     place: Option<Place>,
     skips_queue: bool,
     excess: Option<OwnedSemaphorePermit>,
+}
+
+/// The size that a refused share has yet to get.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    bytes: u64,
+    copies: u64,
+}
+
+/// Why a share cannot grow.
+struct Refusal {
+    lacks: Lacks,
+    exhausted: Exhausted,
 }
 
 /// Which limit has refused a share.
@@ -150,34 +162,46 @@ impl ByteShare {
     #[inline]
     fn grow(&mut self, bytes: u64, copies: u64) -> Result<(), ApiError> {
         let bytes = bytes.max(self.bytes);
-        if counted(bytes) > 0 && (bytes, copies) != (self.bytes, self.copies) {
-            self.acquire(bytes, copies).map_err(|(lacks, exhausted)| {
-                self.wait().wanted = Some((bytes, copies));
-                self.wait().lacks = lacks;
-                exhausted
-            })?;
+        let is_changed = bytes != self.bytes || copies != self.copies;
+        if counted(bytes) > 0
+            && is_changed
+            && let Err(Refusal { lacks, exhausted }) = self.acquire(bytes, copies)
+        {
+            let wait = self.wait();
+            wait.wanted = Some(Wanted { bytes, copies });
+            wait.lacks = lacks;
+            return Err(exhausted.into());
         }
-        (self.bytes, self.copies) = (bytes, copies);
+        self.bytes = bytes;
+        self.copies = copies;
         Ok(())
     }
 
-    fn acquire(&self, bytes: u64, copies: u64) -> Result<(), (Lacks, Exhausted)> {
+    fn acquire(&self, bytes: u64, copies: u64) -> Result<(), Refusal> {
         let ByteBudget { pool, memory, .. } = &*self.of;
-        let (caller, before) = (self.caller, counted(self.bytes));
+        let caller = self.caller;
+        let before = counted(self.bytes);
         if self.must_queue(bytes) {
-            return Err((Lacks::Budget, Exhausted { limit: before, actual: bytes }));
+            let exhausted = Exhausted { limit: before, actual: bytes };
+            return Err(Refusal { lacks: Lacks::Budget, exhausted });
         }
-        let exceeds = self.wait.as_ref().is_some_and(|wait| wait.excess.is_some());
-        if !exceeds && bytes > before {
-            pool.grow(caller, before, bytes).map_err(|it| (Lacks::Budget, it))?;
+        let may_exceed = self.wait.as_ref().is_some_and(|wait| wait.excess.is_some());
+        if !may_exceed && bytes > before {
+            pool.grow(caller, before, bytes)
+                .map_err(|exhausted| Refusal { lacks: Lacks::Budget, exhausted })?;
         }
         let charged = memory.grow(caller, before * self.copies, bytes * copies, Purpose::Bulk);
-        match (&charged, exceeds) {
-            (Ok(()), true) => _ = pool.set(caller, before, bytes),
-            (Err(_), false) => _ = pool.set(caller, bytes, before),
-            _ => {}
+        if let Err(exhausted) = charged {
+            if !may_exceed {
+                // Undo the growth in the budget.
+                pool.set(caller, bytes, before);
+            }
+            return Err(Refusal { lacks: Lacks::Memory, exhausted });
         }
-        charged.map_err(|it| (Lacks::Memory, it))
+        if may_exceed {
+            pool.set(caller, before, bytes);
+        }
+        Ok(())
     }
 
     /// Whether growing to `bytes` would pass the caller's waiting requests.
@@ -201,7 +225,8 @@ impl ByteShare {
     /// Lets the caller's next waiting request try.
     pub fn leave_queue(&mut self) {
         if let Some(wait) = &mut self.wait {
-            (wait.place, wait.skips_queue) = (None, false);
+            wait.place = None;
+            wait.skips_queue = false;
         }
     }
 
@@ -213,15 +238,16 @@ impl ByteShare {
     /// Waits until the share has what it was refused. Returns at once if that can never fit, or if
     /// too many bodies wait. Call [`Self::end_wait`] afterwards, also if this is cancelled.
     pub(crate) async fn until_granted(&mut self) {
-        let (budget, has_body) = (Arc::clone(&self.of), self.has_body);
-        let Some((bytes, copies)) = self.wait().wanted else { return };
-        if !budget.memory.can_fit(bytes * copies) || !has_body && bytes > budget.limit() {
+        let budget = Arc::clone(&self.of);
+        let has_body = self.has_body;
+        let Some(Wanted { bytes, copies }) = self.wait().wanted else { return };
+        if !budget.memory.can_fit(bytes * copies) || (!has_body && bytes > budget.limit()) {
             return;
         }
         self.skip_queue();
         if self.wait().excess.is_none() {
-            let permit = has_body.then(|| budget.waiting_bodies.acquire(self.caller));
-            if matches!(permit, Some(None)) {
+            let permit = if has_body { budget.waiting_bodies.acquire(self.caller) } else { None };
+            if has_body && permit.is_none() {
                 return;
             }
             let excess = tokio::select! {
@@ -247,7 +273,8 @@ impl ByteShare {
     async fn grow_when_freed(&mut self, bytes: u64, copies: u64) {
         let budget = Arc::clone(&self.of);
         loop {
-            let (in_budget, in_memory) = (budget.pool.freed(), budget.memory.freed());
+            let in_budget = budget.pool.freed();
+            let in_memory = budget.memory.freed();
             if self.grow(bytes, copies).is_ok() {
                 return;
             }
@@ -260,15 +287,17 @@ impl ByteShare {
 
     /// Makes a last attempt, unless the share already has what it waited for.
     pub(crate) fn end_wait(&mut self) -> Result<(), ApiError> {
-        let Some((bytes, copies)) = self.wait().wanted.take() else { return Ok(()) };
+        let Some(Wanted { bytes, copies }) = self.wait().wanted.take() else { return Ok(()) };
         self.skip_queue();
-        self.grow(bytes, copies).inspect_err(|_| {
+        let grown = self.grow(bytes, copies);
+        if grown.is_err() {
             self.leave_queue();
             limit_reached(match self.wait().lacks {
                 Lacks::Budget => self.of.name,
                 Lacks::Memory => "limits.memory",
             });
-        })
+        }
+        grown
     }
 
     #[inline]
@@ -328,7 +357,8 @@ impl ByteShare {
 
     #[inline]
     fn set(&mut self, bytes: u64) {
-        let (before, after) = (counted(self.bytes), counted(bytes));
+        let before = counted(self.bytes);
+        let after = counted(bytes);
         if before != after {
             self.of.pool.set(self.caller, before, after);
             self.of.memory.set(self.caller, before * self.copies, after * self.copies);

@@ -7,6 +7,15 @@ use std::time::{Duration, Instant};
 /// The least time between two warnings about one setting.
 const INTERVAL: Duration = Duration::from_secs(10);
 
+/// The events of one kind.
+#[derive(Default)]
+struct Sampled {
+    /// When the latest one was selected.
+    logged: Option<Instant>,
+    /// How many were skipped since.
+    skipped: u64,
+}
+
 /// Logs that this setting has rejected something, unless that was logged recently.
 pub fn limit_reached(setting: &'static str) {
     if let Some(skipped) = sample(setting, INTERVAL) {
@@ -16,9 +25,9 @@ pub fn limit_reached(setting: &'static str) {
 
 /// Selects one event of a kind per `interval`, and returns how many were skipped before it.
 pub fn sample(kind: &'static str, interval: Duration) -> Option<u64> {
-    static SEEN: Mutex<BTreeMap<&str, (Option<Instant>, u64)>> = Mutex::new(BTreeMap::new());
+    static SEEN: Mutex<BTreeMap<&str, Sampled>> = Mutex::new(BTreeMap::new());
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (logged, skipped) = seen.entry(kind).or_default();
+    let Sampled { logged, skipped } = seen.entry(kind).or_default();
     if logged.is_some_and(|at| at.elapsed() < interval) {
         *skipped += 1;
         return None;

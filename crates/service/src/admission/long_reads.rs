@@ -21,7 +21,8 @@ use replica::tasks;
 pub const SLICE: Duration = Duration::from_millis(50);
 /// The bounds on a lone caller's concurrent reads, which default to one per CPU. A read that waits
 /// for the disk must not block all others, and each needs memory for its response.
-const TURNS: (usize, usize) = (2, 4);
+const TURNS_MIN: usize = 2;
+const TURNS_MAX: usize = 4;
 /// Concurrent reads of all callers.
 const THREADS: usize = 8;
 /// Reads that wait for their next slice. Each keeps its thread.
@@ -34,12 +35,17 @@ pub(super) struct LongReads {
     suspended: Arc<Pool>,
 }
 
-type Running = (Turn, OwnedSemaphorePermit);
+/// What a read holds while it runs.
+#[derive(Debug)]
+struct Running {
+    _turn: Turn,
+    _thread: OwnedSemaphorePermit,
+}
 
 impl LongReads {
     pub(super) fn new() -> Arc<Self> {
-        let processors = std::thread::available_parallelism().map_or(TURNS.0, usize::from);
-        let turns = processors.clamp(TURNS.0, TURNS.1) as u64;
+        let processors = std::thread::available_parallelism().map_or(TURNS_MIN, usize::from);
+        let turns = processors.clamp(TURNS_MIN, TURNS_MAX) as u64;
         Arc::new(Self {
             queue: Queue::new(turns, turns),
             threads: Arc::new(Semaphore::new(THREADS)),
@@ -48,7 +54,9 @@ impl LongReads {
     }
 
     async fn turn(&self, caller: TenantId) -> Option<Running> {
-        Some((self.queue.turn(caller).await, self.threads.clone().acquire_owned().await.ok()?))
+        let _turn = self.queue.turn(caller).await;
+        let _thread = self.threads.clone().acquire_owned().await.ok()?;
+        Some(Running { _turn, _thread })
     }
 
     /// Waits for the caller's turn and runs `read`, which keeps the turn until it returns.
@@ -106,7 +114,7 @@ mod tests {
         let (reads, caller) = (LongReads::new(), TenantId(1));
         let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
         let mut requests = tokio::task::JoinSet::new();
-        for _ in 0..=TURNS.1 {
+        for _ in 0..=TURNS_MAX {
             let started = started.clone();
             requests.spawn(reads.clone().run(caller, move |slice| {
                 started.send(()).unwrap();

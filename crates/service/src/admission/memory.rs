@@ -78,6 +78,14 @@ pub struct Memory {
     waiting: Arc<Pool>,
 }
 
+/// Who has to give up memory, and how much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Overdraft {
+    pub caller: TenantId,
+    /// The bytes by which all callers together exceed the limit.
+    pub excess: u64,
+}
+
 /// What the node reserves for itself, if that is at most half of the limit.
 fn own_bytes(config: &Config) -> u64 {
     let pages =
@@ -88,7 +96,7 @@ fn own_bytes(config: &Config) -> u64 {
 impl Memory {
     #[must_use]
     pub fn new(config: &Config) -> Arc<Self> {
-        let limit = Some(config.limits.memory).filter(|limit| *limit > 0).unwrap_or(UNLIMITED);
+        let limit = if config.limits.memory == 0 { UNLIMITED } else { config.limits.memory };
         let own = own_bytes(config).min(limit / 2);
         Self::with_limit((limit - own).min(UNLIMITED))
     }
@@ -179,15 +187,16 @@ impl Memory {
         Charge { of: Arc::clone(self), caller, bytes: 0, is_events: false }
     }
 
-    /// Waits until the pool is overdrawn. Returns who has to give up memory, and how much.
-    pub async fn overdraft(&self) -> (TenantId, u64) {
+    /// Waits until the pool is overdrawn.
+    pub async fn overdraft(&self) -> Overdraft {
         loop {
-            if let Some(excess) = self.held().checked_sub(self.limit()).filter(|it| *it > 0) {
+            let excess = self.held().saturating_sub(self.limit());
+            if excess > 0 {
                 if self.pool.held_by(TenantId::UNKNOWN) > self.limit() / 16 {
-                    return (TenantId::UNKNOWN, excess);
+                    return Overdraft { caller: TenantId::UNKNOWN, excess };
                 }
                 if let Some(largest) = self.pool.largest() {
-                    return (largest, excess);
+                    return Overdraft { caller: largest, excess };
                 }
             }
             self.overdrawn.notified().await;
@@ -213,18 +222,18 @@ impl Memory {
         to: u64,
         purpose: Purpose,
     ) -> Result<(), Exhausted> {
-        let held = self.pool.grow_or_overdraw(caller, from, to, purpose.spare());
-        self.note(held?);
+        let held = self.pool.grow_or_overdraw(caller, from, to, purpose.spare())?;
+        self.notify_if_overdrawn(held);
         Ok(())
     }
 
     pub(super) fn set(&self, caller: TenantId, from: u64, to: u64) {
         if from != to {
-            self.note(self.pool.set(caller, from, to));
+            self.notify_if_overdrawn(self.pool.set(caller, from, to));
         }
     }
 
-    fn note(&self, held: u64) {
+    fn notify_if_overdrawn(&self, held: u64) {
         if held > self.limit() {
             self.overdrawn.notify_one();
         }
@@ -415,7 +424,10 @@ mod tests {
         assert!(take(TenantId::UNKNOWN, 200).is_err());
         assert_eq!(memory.overdraft().now_or_never(), None);
         let newcomer = take(TenantId(3), 200).unwrap();
-        assert_eq!(memory.overdraft().now_or_never(), Some((TenantId(1), 75)));
+        assert_eq!(
+            memory.overdraft().now_or_never(),
+            Some(Overdraft { caller: TenantId(1), excess: 75 })
+        );
         assert!(take(TenantId(4), 1000).is_err(), "the overdraft is limited");
         drop((largest, second, newcomer));
         assert_eq!(memory.held(), 0);

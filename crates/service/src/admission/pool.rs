@@ -40,11 +40,17 @@ impl State {
         self.callers.get(&caller).copied().unwrap_or_default()
     }
 
-    /// The client that holds most, and how much.
-    fn largest(&self) -> Option<(TenantId, u64)> {
+    /// The client that holds most.
+    fn largest(&self) -> Option<Holder> {
         let clients = self.callers.iter().filter(|(caller, _)| **caller != TenantId::NODE);
-        clients.map(|(caller, usage)| (*caller, usage.held)).max_by_key(|(_, held)| *held)
+        let holders = clients.map(|(caller, usage)| Holder { caller: *caller, held: usage.held });
+        holders.max_by_key(|holder| holder.held)
     }
+}
+
+struct Holder {
+    caller: TenantId,
+    held: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -114,7 +120,7 @@ impl Pool {
         let may_overdraw = || {
             caller != TenantId::UNKNOWN
                 && (state.held - from).saturating_add(to) <= self.limit + self.limit / 8
-                && state.largest().is_some_and(|(_, held)| held / 2 >= actual)
+                && state.largest().is_some_and(|largest| largest.held / 2 >= actual)
         };
         if actual > limit && caller != TenantId::NODE && !may_overdraw() {
             state.is_awaited = true;
@@ -188,7 +194,7 @@ impl Pool {
 
     /// The client that holds most.
     pub(super) fn largest(&self) -> Option<TenantId> {
-        self.state().largest().map(|(caller, _)| caller)
+        self.state().largest().map(|largest| largest.caller)
     }
 
     /// Whether the caller holds more than its part.

@@ -21,7 +21,7 @@ const PRESENCE: Duration = Duration::from_secs(1);
 
 /// The sum of [`Cost::uncertainty`] that one caller may have in progress.
 pub(super) const UNCERTAINTY_MAX: u64 = 64;
-/// The same before any of its work was measured.
+/// Replaces [`UNCERTAINTY_MAX`] until some of the caller's work has been measured.
 const FIRST_UNCERTAINTY_MAX: u64 = UNCERTAINTY_MAX / 8;
 
 #[derive(Clone, Copy, Debug)]
@@ -60,10 +60,13 @@ struct State {
 
 impl State {
     fn is_contended(&mut self) -> bool {
-        self.lanes.len() > 1 || {
-            self.contended.take_if(|at| at.elapsed() > PRESENCE);
-            self.contended.is_some()
+        if self.lanes.len() > 1 {
+            return true;
         }
+        if self.contended.is_some_and(|at| at.elapsed() > PRESENCE) {
+            self.contended = None;
+        }
+        self.contended.is_some()
     }
 }
 
@@ -81,9 +84,9 @@ impl Lane {
     #[inline]
     fn start(&mut self, mut cost: Cost, window: u64) -> Option<Cost> {
         if cost.uncertainty > 0 {
-            if self.uncertainty + cost.uncertainty
-                > self.measured.map_or(FIRST_UNCERTAINTY_MAX, |_| UNCERTAINTY_MAX)
-            {
+            let most =
+                if self.measured.is_some() { UNCERTAINTY_MAX } else { FIRST_UNCERTAINTY_MAX };
+            if self.uncertainty + cost.uncertainty > most {
                 return None;
             }
             cost.units = cost.units.max(self.measured.unwrap_or(0));
@@ -103,8 +106,8 @@ impl Queue {
         Arc::new(Self { alone, shared, lends: false, state: Mutex::default() })
     }
 
-    /// A queue in which a caller borrows the unused parts of the others' windows. They need not wait for
-    /// their return.
+    /// A queue in which a caller borrows the unused parts of the others' windows. The lenders do not
+    /// wait for those parts to be returned.
     pub(super) fn lending(alone: u64, shared: u64) -> Arc<Self> {
         Arc::new(Self { alone, shared, lends: true, state: Mutex::default() })
     }
@@ -201,7 +204,8 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let (mut state, mut admitted) = (self.queue.state(), Vec::new());
+        let mut state = self.queue.state();
+        let mut admitted = Vec::new();
         let window = self.queue.window(&mut state, self.caller);
         let Some(lane) = state.lanes.get_mut(&self.caller) else { return };
         lane.running -= self.cost.units;

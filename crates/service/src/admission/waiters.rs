@@ -10,8 +10,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::tenant::TenantId;
 
-/// For each caller, the number of its waiters and the one permit to be the first.
-type Queues = BTreeMap<TenantId, (usize, Arc<Semaphore>)>;
+type Queues = BTreeMap<TenantId, CallerQueue>;
+
+#[derive(Debug)]
+struct CallerQueue {
+    waiters: usize,
+    /// The one permit to be the first.
+    first: Arc<Semaphore>,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waiters(Arc<Mutex<Queues>>);
@@ -37,10 +43,11 @@ impl Waiters {
     pub(super) async fn until_first(&self, caller: TenantId) -> Place {
         let first = {
             let mut queues = self.queues();
-            let (count, first) =
-                queues.entry(caller).or_insert_with(|| (0, Arc::new(Semaphore::new(1))));
-            *count += 1;
-            Arc::clone(first)
+            let queue = queues
+                .entry(caller)
+                .or_insert_with(|| CallerQueue { waiters: 0, first: Arc::new(Semaphore::new(1)) });
+            queue.waiters += 1;
+            Arc::clone(&queue.first)
         };
         let mut place = Place { of: self.clone(), caller, first: None };
         place.first = first.acquire_owned().await.ok();
@@ -52,7 +59,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut queues = self.of.queues();
         match queues.get_mut(&self.caller) {
-            Some((count, _)) if *count > 1 => *count -= 1,
+            Some(queue) if queue.waiters > 1 => queue.waiters -= 1,
             _ => drop(queues.remove(&self.caller)),
         }
     }
