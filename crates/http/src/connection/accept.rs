@@ -24,6 +24,7 @@ use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::handshakes::Handshakes;
 use super::in_flight::InFlightPermit;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress};
+use super::listeners::Accepted;
 use super::origin::{Origin, Source, UNKNOWN_NODES};
 use super::release::OpenConnections;
 use super::stream::{Stream, set_options};
@@ -109,7 +110,7 @@ async fn accept_loop(
             () = &mut reclaim => continue,
             _ = stopping.wait_for(|stopping| *stopping) => break,
         };
-        let (stream, remote, port, tls) = match accepted {
+        let Accepted { stream, remote, port, tls } = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 telemetry::log!(WARN, %error, "a connection could not be accepted");
@@ -122,12 +123,15 @@ async fn accept_loop(
             continue;
         }
         let counted = connections.counted.subscribe();
-        let (routes, http, settings, identity) =
-            (routes.clone(), http.clone(), Arc::clone(&settings), tls.now());
-        let (access, tls) = (credentials.access.clone(), tls.clone());
+        let routes = routes.clone();
+        let http = http.clone();
+        let settings = Arc::clone(&settings);
+        let identity = tls.now();
+        let access = credentials.access.clone();
         let connection = Arc::clone(&permit.connection);
-        let (mut stops, mut availability) = (stopping.clone(), acceptor.availability.clone());
-        let handshakes = handshakes.clone().filter(|_| identity.is_some());
+        let mut stops = stopping.clone();
+        let mut availability = acceptor.availability.clone();
+        let handshakes = if identity.is_some() { handshakes.clone() } else { None };
         let serve = async move |stream| {
             let _counted = counted;
             let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
@@ -136,7 +140,7 @@ async fn accept_loop(
                 opened = open(stream, identity.clone(), offers_http2, &settings) => opened,
                 _ = stops.wait_for(|stopping| *stopping) => return,
             };
-            let (stream, is_http2) = match opened {
+            let Opened { stream, is_http2 } = match opened {
                 Ok(opened) => opened,
                 Err(error) => {
                     log_failed_handshake(remote, &error);
@@ -180,9 +184,8 @@ async fn accept_loop(
             let io = TokioIo::new(TimedStream::new(stream, progress.clone(), &settings, permit));
             let service = service_fn(move |mut request: Request<Incoming>| {
                 let progress = InProgress::begin(&progress);
-                let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
-                let permit =
-                    Arrival::new(&client, cut, disconnect).attach(request.extensions_mut());
+                let permit = Arrival::new(&client, progress.cut(), progress.disconnect_signal())
+                    .attach(request.extensions_mut());
                 answer(&routes, request, progress, permit)
             });
             let mut connection = pin!(http.serve_connection(io, service));
@@ -210,7 +213,8 @@ async fn accept_loop(
         let task = match runtimes.cloned() {
             None => tasks::spawn(serve(stream)),
             Some(Runtimes { nodes, clients }) => {
-                let (limit, connection) = (config.http.header_timeout, connection.clone());
+                let limit = config.http.header_timeout;
+                let connection = Arc::clone(&connection);
                 let source = Source {
                     port,
                     has_member_address: acceptor.members.contains(remote.ip()),
@@ -259,18 +263,23 @@ async fn accept_loop(
     connections
 }
 
+struct Opened {
+    stream: Stream,
+    is_http2: bool,
+}
+
 /// Performs the handshake, and finds out whether the client speaks HTTP/2.
 async fn open(
     stream: TcpStream,
     identity: Option<Arc<TlsIdentity>>,
     offers_http2: bool,
     config: &Config,
-) -> std::io::Result<(Stream, bool)> {
+) -> std::io::Result<Opened> {
     let mut stream = Stream::accept(stream, identity, offers_http2).await?;
     let limit = config.http.header_timeout;
     let is_http2 =
         offers_http2 && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;
-    Ok((stream, is_http2))
+    Ok(Opened { stream, is_http2 })
 }
 
 /// Decides which connections are accepted.
@@ -312,18 +321,16 @@ impl ConnectionAcceptor {
     /// is closed.
     fn admit(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let is_member = self.members.contains(address);
-        let address_permit = self.addresses.acquire(address, is_member);
-        if address_permit.is_none() {
+        let Some(_address_permit) = self.addresses.acquire(address, is_member) else {
             limit_reached("limits.connections_per_address");
-        }
-        let admitted = address_permit.and_then(|_address_permit| {
-            let connection = self.table.add(address, is_member)?;
-            Some(ConnectionPermit { connection, _address_permit })
-        });
-        if admitted.is_none() {
             self.refused.increment(1);
-        }
-        admitted
+            return None;
+        };
+        let Some(connection) = self.table.add(address, is_member) else {
+            self.refused.increment(1);
+            return None;
+        };
+        Some(ConnectionPermit { connection, _address_permit })
     }
 }
 

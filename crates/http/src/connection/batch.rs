@@ -138,7 +138,8 @@ impl Batcher {
 
 impl OpenBatch {
     async fn answer(self, responder: &Responder) -> usize {
-        let (count, mut pending) = (self.members.len(), Vec::new());
+        let count = self.members.len();
+        let mut pending = Vec::new();
         for (Member { mut request, slot }, outcome) in
             self.members.into_iter().zip(self.batch.run().await)
         {

@@ -89,8 +89,7 @@ pub(crate) struct Progress {
     dropped_body: AtomicBool,
     /// All that was sent so far has arrived.
     has_arrived: AtomicBool,
-    /// The head that was cut off, and the number of its request.
-    cut: Mutex<Option<(u64, CutHead)>>,
+    cut: Mutex<Option<CutRequest>>,
     /// The limit of the response being written, if it has one of its own.
     write_stall: Mutex<Option<WriteStall>>,
     /// The current response is a stream.
@@ -103,6 +102,14 @@ pub(crate) struct Progress {
     reset: Notify,
     /// The handler has returned its response.
     is_responding: AtomicBool,
+}
+
+/// The request whose head was cut off.
+#[derive(Clone, Copy, Debug)]
+struct CutRequest {
+    /// The connection's first request has the number 1.
+    number: u64,
+    head: CutHead,
 }
 
 impl Progress {
@@ -231,7 +238,7 @@ impl InProgress {
     pub(crate) fn cut(&self) -> Option<CutHead> {
         let cut = *self.0.cut.lock().unwrap_or_else(PoisonError::into_inner);
         let own = self.0.started.load(Ordering::Relaxed);
-        cut.filter(|(request, _)| *request == own).map(|(_, cut)| cut)
+        cut.filter(|cut| cut.number == own).map(|cut| cut.head)
     }
 
     /// Marks the response as a stream, and sets how long the client may stall.
@@ -339,8 +346,8 @@ pub(crate) struct TimedStream {
     is_lingering: bool,
     /// Bytes that the kernel had accepted at the last check.
     written_before: u64,
-    /// While the client is not reading pending data: the start of the stall, and its timeout.
-    stall: Option<(Instant, StallTimer)>,
+    /// Set while the client is not reading pending data.
+    stall: Option<Stall>,
     /// When the client will have read what was written so far, at [`STEADY_RATE`].
     read_by: Instant,
     /// The kernel ends the connection if the client's machine is gone.
@@ -348,6 +355,11 @@ pub(crate) struct TimedStream {
     framing: Framing,
     half_close: HalfClose,
     permit: ConnectionPermit,
+}
+
+struct Stall {
+    since: Instant,
+    timer: StallTimer,
 }
 
 impl TimedStream {
@@ -359,7 +371,7 @@ impl TimedStream {
     ) -> Self {
         // A new client is expected to send a request at once, so the first wait has the shorter
         // deadline.
-        let (http, limits) = (&config.http, &config.limits);
+        let Config { http, limits, .. } = config;
         let now = Instant::now();
         let deadline = now + http.header_timeout;
         Self {
@@ -427,23 +439,25 @@ impl AsyncRead for TimedStream {
         let before = into.filled().len();
         if self.framing.is_lost() {
             // The framing is lost, so no further byte belongs to a request.
-            let words = self.framing.closing_bytes();
-            into.put_slice(&words[..words.len().min(into.remaining())]);
+            let closing = self.framing.closing_bytes();
+            into.put_slice(&closing[..closing.len().min(into.remaining())]);
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(context, into);
         let passed = self.framing.check(&mut into.filled_mut()[before..]);
         if self.framing.is_lost() {
             into.set_filled(before + passed);
-            let cut = self.framing.cut().map(|cut| (self.framing.heads() + 1, cut));
+            let number = self.framing.heads() + 1;
+            let cut = self.framing.cut().map(|head| CutRequest { number, head });
             *self.progress.cut.lock().unwrap_or_else(PoisonError::into_inner) = cut;
         }
         self.progress.has_arrived.store(self.framing.is_between(), Ordering::Relaxed);
         let heads = self.framing.heads();
-        if std::mem::replace(&mut self.heads_before, heads) != heads
-            && !self.permit.connection.end_wait()
-        {
-            return Poll::Ready(Err(std::io::ErrorKind::ConnectionAborted.into()));
+        if heads != self.heads_before {
+            self.heads_before = heads;
+            if !self.permit.connection.end_wait() {
+                return Poll::Ready(Err(std::io::ErrorKind::ConnectionAborted.into()));
+            }
         }
         let timed = self.after_read(into.filled().len() > before);
         if read.is_pending() && timed {
@@ -563,10 +577,16 @@ impl TimedStream {
     /// `check_stall` does that instead, because it knows the client's progress and updates the
     /// metric.
     fn limit_silence(&mut self, is_limited: bool) {
-        if std::mem::replace(&mut self.limits_silence, is_limited) != is_limited {
-            let own = self.progress.write_stall().clone().filter(|_| is_limited);
-            self.stream.limit_silence(own.map(|own| own.limit));
+        if is_limited == self.limits_silence {
+            return;
         }
+        self.limits_silence = is_limited;
+        let limit = if is_limited {
+            self.progress.write_stall().as_ref().map(|own| own.limit)
+        } else {
+            None
+        };
+        self.stream.limit_silence(limit);
     }
 
     /// Makes the connection evictable, if all its responses have left this process.
@@ -596,8 +616,9 @@ impl TimedStream {
         done: Poll<std::io::Result<T>>,
         context: &mut Context<'_>,
     ) -> Poll<std::io::Result<T>> {
-        let written_before = self.stream.written();
-        if std::mem::replace(&mut self.written_before, written_before) != written_before {
+        let written = self.stream.written();
+        if written != self.written_before {
+            self.written_before = written;
             self.stall = None;
         }
         if done.is_ready() {
@@ -609,9 +630,10 @@ impl TimedStream {
         let own = self.progress.write_stall().clone();
         let limit = own.as_ref().map_or(self.write_timeout, |own| own.limit);
         self.limit_silence(false);
-        let (since, timer) = self
-            .stall
-            .get_or_insert_with(|| (Instant::now(), StallTimer::start(limit, own.is_some())));
+        let Stall { since, timer } = self.stall.get_or_insert_with(|| Stall {
+            since: Instant::now(),
+            timer: StallTimer::start(limit, own.is_some()),
+        });
         let end = self.read_by.max(*since) + limit;
         let is_congested = || own.is_some() && self.permit.connection.is_congested();
         ready!(timer.poll_expired(context, Some(end), is_congested));

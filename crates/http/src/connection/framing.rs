@@ -67,12 +67,20 @@ pub(crate) struct Framing {
     /// The body that the head announced.
     body: Option<Body>,
     heads: u64,
-    /// The most bytes and headers of a head.
-    limits: (u64, u32),
-    /// The bytes and the headers of this head so far.
-    size: (u64, u32),
+    /// The limits on a head.
+    bytes_max: u64,
+    headers_max: u32,
+    /// The size of this head so far.
+    size: HeadSize,
     /// The head that was cut off at a limit.
     cut: Option<CutHead>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct HeadSize {
+    bytes: u64,
+    /// Complete lines, including the request line.
+    lines: u32,
 }
 
 /// A head that exceeds a limit. hyper gets only its beginning, as a request that is rejected.
@@ -92,7 +100,7 @@ enum Body {
 
 impl Framing {
     /// A parser with these limits on the bytes and headers of a request head.
-    pub(crate) fn new(bytes: u64, headers: u32) -> Self {
+    pub(crate) fn new(bytes_max: u64, headers_max: u32) -> Self {
         Self {
             state: State::Head,
             line: [0; LINE],
@@ -100,8 +108,9 @@ impl Framing {
             began: false,
             body: None,
             heads: 0,
-            limits: (bytes, headers),
-            size: (0, 0),
+            bytes_max,
+            headers_max,
+            size: HeadSize::default(),
             cut: None,
         }
     }
@@ -113,7 +122,7 @@ impl Framing {
 
     /// Whether every request that began has arrived to its end.
     pub(crate) fn is_between(&self) -> bool {
-        self.state == State::Head && self.size.0 == 0
+        self.state == State::Head && self.size.bytes == 0
     }
 
     /// Whether a head or chunk was rejected. Then the connection is over.
@@ -135,10 +144,10 @@ impl Framing {
     /// when it seems complete. A chunk needs nothing more.
     pub(crate) fn closing_bytes(&mut self) -> &'static [u8] {
         let is_begun = std::mem::take(&mut self.began) || self.cut.is_some();
-        if !self.is_lost() || !is_begun || std::mem::take(&mut self.size.0) == 0 {
+        if !self.is_lost() || !is_begun || std::mem::take(&mut self.size.bytes) == 0 {
             return b"";
         }
-        match (self.cut, self.size.1, self.length) {
+        match (self.cut, self.size.lines, self.length) {
             (None, ..) => b"\r\n\r\n",
             (Some(_), 0, _) => b" HTTP/1.1\r\n\r\n",
             (Some(_), _, 0) => b"\r\n",
@@ -150,15 +159,17 @@ impl Framing {
     /// Whether the head exceeds a limit with this byte. It is never cut within a line end.
     fn exceeds(&self, byte: u8) -> Option<CutHead> {
         let is_end = matches!(byte, b'\r' | b'\n');
-        let (bytes, lines) = self.size;
+        let HeadSize { bytes, lines } = self.size;
         if is_end || self.state != State::Head {
             None
         } else if lines == 0 && self.length >= TARGET {
             Some(CutHead::Bytes(bytes))
-        } else if self.length == 0 && lines > self.limits.1 {
+        } else if self.length == 0 && lines > self.headers_max {
             Some(CutHead::Lines)
+        } else if bytes >= self.bytes_max {
+            Some(CutHead::Bytes(bytes))
         } else {
-            (bytes >= self.limits.0).then_some(CutHead::Bytes(bytes))
+            None
         }
     }
 
@@ -179,7 +190,8 @@ impl Framing {
                 continue;
             }
             if let Some(cut) = self.exceeds(bytes[at]) {
-                (self.cut, self.state) = (Some(cut), State::Lost);
+                self.cut = Some(cut);
+                self.state = State::Lost;
                 return at;
             }
             self.state = if self.state == State::Head {
@@ -202,7 +214,8 @@ impl Framing {
     /// Fast path for [`Self::head`]: consumes the rest of a line up to any limit, and returns the
     /// number of bytes.
     fn continue_line(&mut self, bytes: &[u8]) -> usize {
-        let room = usize::try_from(self.limits.0.saturating_sub(self.size.0)).unwrap_or(usize::MAX);
+        let room =
+            usize::try_from(self.bytes_max.saturating_sub(self.size.bytes)).unwrap_or(usize::MAX);
         let room = room.min(TARGET.saturating_sub(self.length)).min(bytes.len());
         let taken = memchr::memchr(b'\n', &bytes[..room]).unwrap_or(room);
         if let Some(free) = self.line.get_mut(self.length..) {
@@ -210,12 +223,12 @@ impl Framing {
             free[..kept].copy_from_slice(&bytes[..kept]);
         }
         self.length += taken;
-        self.size.0 += taken as u64;
+        self.size.bytes += taken as u64;
         taken
     }
 
     fn head(&mut self, byte: u8) -> State {
-        self.size.0 += 1;
+        self.size.bytes += 1;
         if byte != b'\n' {
             if let Some(kept) = self.line.get_mut(self.length) {
                 *kept = byte;
@@ -227,7 +240,7 @@ impl Framing {
         let line = &self.line[..length.min(LINE)];
         if line.is_empty() || (line == b"\r" && length == 1) {
             // Empty lines before a request line are ignored.
-            self.size = (0, 0);
+            self.size = HeadSize::default();
             if !std::mem::take(&mut self.began) {
                 return State::Head;
             }
@@ -238,8 +251,10 @@ impl Framing {
                 Some(Body::Chunked) => State::Size { size: 0, digits: 0 },
             };
         }
-        self.size.1 += 1;
-        if !std::mem::replace(&mut self.began, true) {
+        self.size.lines += 1;
+        if !self.began {
+            // The request line says nothing about the body.
+            self.began = true;
             return State::Head;
         }
         let body = match framing_of(line, length > LINE) {
@@ -271,7 +286,8 @@ fn framing_of(line: &[u8], is_cut: bool) -> LineMeaning {
     let name = line.split(|byte| *byte == b':').next().unwrap_or_default().trim_ascii();
     let value = line.get(line.len().min(name.len() + 1)..).unwrap_or_default();
     let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
-    let (sized, coded) = (is("content-length"), is("transfer-encoding"));
+    let sized = is("content-length");
+    let coded = is("transfer-encoding");
     if !sized && !coded {
         return LineMeaning::Nothing;
     }

@@ -49,8 +49,11 @@ impl<'a> ConnectionGuard<'a> {
     pub(super) fn charge_buffers(&mut self, unread_max: u64) -> bool {
         let bytes = self.streams.buffered.bytes(unread_max);
         let bytes = BUFFER_MIN + bytes / BUFFER_STEP * BUFFER_STEP;
-        std::mem::replace(&mut self.charged, bytes) == bytes
-            || self.connection.resize_buffers(bytes)
+        if bytes == self.charged {
+            return true;
+        }
+        self.charged = bytes;
+        self.connection.resize_buffers(bytes)
     }
 
     /// Whether events wait for a blocked socket while the caller's other watches are paused.
@@ -60,7 +63,8 @@ impl<'a> ConnectionGuard<'a> {
         let Self { connection, streams, stall, written, .. } = self;
         let buffered = &streams.buffered;
         let is_congested = || {
-            std::mem::replace(written, buffered.written()) == buffered.written()
+            let written_before = std::mem::replace(written, buffered.written());
+            *written == written_before
                 && streams.has_events.load(Ordering::Relaxed)
                 && connection.adds_to_congestion()
         };

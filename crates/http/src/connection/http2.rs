@@ -28,7 +28,6 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::Routes;
@@ -39,12 +38,12 @@ use super::cork::{Corked, Flusher, cork};
 use super::deadlines::{AHEAD_MAX, LINGER};
 use super::guard::ConnectionGuard;
 use super::limits::ConnectionPermit;
-use super::responder::{RequestBody, Responder, SEND_BUFFER, StreamRequest};
+use super::responder::{RequestBody, Responder, SEND_BUFFER, StreamCharge, StreamRequest};
 use super::stream::Stream;
 use super::streams::{CONNECTION_WINDOW, STREAM_WINDOW, Streams};
 use super::table::Connection;
 use replica::repoll::{flushed_later, when_woken};
-use service::admission::{Charge, Purpose};
+use service::admission::Purpose;
 use settings::Config;
 
 /// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
@@ -255,9 +254,11 @@ impl<S: Fn(Job) -> F, F: Future<Output = usize>> Session<'_, S, F> {
             telemetry::log!(DEBUG, "too many requests without credentials on one connection");
             return ControlFlow::Break(());
         }
-        let memory = stream_charge(self.connection, streams, &request, self.handlers.is_empty());
-        if let Some(memory) = memory.filter(|_| !streams.is_jammed(slots)) {
-            self.handlers.push(StreamRequest::new(request, respond, memory));
+        let charge = stream_charge(self.connection, streams, &request, self.handlers.is_empty());
+        if let Some(charge) = charge
+            && !streams.is_jammed(slots)
+        {
+            self.handlers.push(StreamRequest::new(request, respond, charge));
         } else {
             respond.send_reset(Reason::REFUSED_STREAM);
             streams.buffered.note_responses(1);
@@ -294,7 +295,8 @@ impl<S: Fn(Job) -> F, F: Future<Output = usize>> Session<'_, S, F> {
 
     /// Begins a graceful shutdown, unless one has begun.
     fn go_away(&mut self) {
-        if !std::mem::replace(&mut self.is_closing, true) {
+        if !self.is_closing {
+            self.is_closing = true;
             self.incoming.connection.graceful_shutdown();
             self.restart_idle_timer();
         }
@@ -390,15 +392,18 @@ fn stream_charge(
     streams: &Streams,
     request: &Request<RequestBody>,
     is_alone: bool,
-) -> Option<(Charge, Option<OwnedSemaphorePermit>)> {
+) -> Option<StreamCharge> {
     let headers = request.headers().len() as u64;
     let bytes = STREAM_BYTES + headers * HEADER_BYTES + head_bytes(request);
     let purpose = if streams.has_queue() { Purpose::Waiting } else { Purpose::Essential };
-    let mut charge = connection.charge();
-    if charge.try_resize(bytes, purpose).is_ok() {
-        return Some((charge, None));
+    let mut memory = connection.charge();
+    if memory.try_resize(bytes, purpose).is_ok() {
+        return Some(StreamCharge { memory, overdraft: None });
     }
-    let overdraft = streams.try_overdraft().filter(|_| is_alone || streams.is_authenticated())?;
-    charge.resize(bytes);
-    Some((charge, Some(overdraft)))
+    if !is_alone && !streams.is_authenticated() {
+        return None;
+    }
+    let overdraft = streams.try_overdraft()?;
+    memory.resize(bytes);
+    Some(StreamCharge { memory, overdraft: Some(overdraft) })
 }

@@ -13,34 +13,51 @@ use credentials::tls::Tls;
 
 /// Listening sockets, each with its kind and its certificates.
 #[derive(Debug, Default)]
-pub struct Listeners(Vec<(TcpListener, Port, Tls)>);
+pub struct Listeners(Vec<Listener>);
+
+#[derive(Debug)]
+struct Listener {
+    socket: TcpListener,
+    port: Port,
+    tls: Tls,
+}
+
+/// A new connection, with the kind and the certificates of its listener.
+pub(super) struct Accepted {
+    pub(super) stream: TcpStream,
+    pub(super) remote: SocketAddr,
+    pub(super) port: Port,
+    pub(super) tls: Tls,
+}
 
 impl Listeners {
     pub fn add(&mut self, listener: TcpListener, port: Port, tls: &Tls) {
-        self.0.push((listener, port, tls.clone()));
+        self.0.push(Listener { socket: listener, port, tls: tls.clone() });
     }
 
     /// The same sockets, registered with the current runtime.
     pub fn try_clone(&self) -> io::Result<Self> {
         let mut clone = Self::default();
-        for (listener, port, tls) in &self.0 {
-            clone.add(
-                TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?,
-                *port,
-                tls,
-            );
+        for Listener { socket, port, tls } in &self.0 {
+            let socket = TcpListener::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+            clone.add(socket, *port, tls);
         }
         Ok(clone)
     }
 
-    pub(super) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr, Port, Tls)> {
+    pub(super) async fn accept(&mut self) -> io::Result<Accepted> {
         poll_fn(|context| {
             for _ in 0..self.0.len() {
                 // Take turns, so that a busy client port cannot starve the peer port.
                 self.0.rotate_left(1);
-                let (listener, port, tls) = &self.0[0];
-                if let Poll::Ready((stream, remote)) = listener.poll_accept(context)? {
-                    return Poll::Ready(Ok((stream, remote, *port, tls.clone())));
+                let Listener { socket, port, tls } = &self.0[0];
+                if let Poll::Ready((stream, remote)) = socket.poll_accept(context)? {
+                    return Poll::Ready(Ok(Accepted {
+                        stream,
+                        remote,
+                        port: *port,
+                        tls: tls.clone(),
+                    }));
                 }
             }
             Poll::Pending

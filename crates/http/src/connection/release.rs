@@ -60,13 +60,16 @@ impl OpenConnections {
     /// Finds the clients that wait for something, and releases the other connections of load balancers at
     /// once. The connections of other members stay as they are, because they deliver the changes.
     pub fn begin_release(&self) -> PendingReleases {
-        let (mut all, mut balanced) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut balanced = Vec::new();
         for connection in self.table.connections().iter().filter(|it| !it.is_peer()) {
             let release = &connection.release;
             let is_balanced = self.table.balancers.may_contain(connection.address);
             if release.has_waiters() {
                 all.push(Arc::clone(release));
-                balanced.extend(is_balanced.then(|| Arc::clone(release)));
+                if is_balanced {
+                    balanced.push(Arc::clone(release));
+                }
             } else if is_balanced {
                 release.advance_to(Releasing::Streams);
             } else {

@@ -33,6 +33,12 @@ use telemetry::logs::REQUEST_ID;
 /// Bytes of one response that may wait for the socket.
 pub(super) const SEND_BUFFER: usize = 256 << 10;
 
+/// What a new stream holds of `limits.memory`; see the same fields of [`StreamRequest`].
+pub(super) struct StreamCharge {
+    pub(super) memory: Charge,
+    pub(super) overdraft: Option<OwnedSemaphorePermit>,
+}
+
 /// A request with the stream for its response.
 pub(super) struct StreamRequest {
     pub(super) head: Parts,
@@ -48,7 +54,7 @@ impl StreamRequest {
     pub(super) fn new(
         request: Request<RequestBody>,
         respond: SendResponse<Bytes>,
-        (memory, overdraft): (Charge, Option<OwnedSemaphorePermit>),
+        StreamCharge { memory, overdraft }: StreamCharge,
     ) -> Box<Self> {
         let (head, body) = request.into_parts();
         Box::new(Self { head, body, respond, memory, overdraft })
@@ -87,10 +93,10 @@ impl Responder {
         let mut abandoned = None;
         let head_sent = poll_fn(|context| {
             if let Poll::Ready(Ok(response)) = handler.as_mut().poll(context) {
-                let wanted = abandoned.is_none().then_some(response);
-                return Poll::Ready(
-                    wanted.and_then(|it| send_head(it, is_post, config, &mut respond)),
-                );
+                if abandoned.is_some() {
+                    return Poll::Ready(None);
+                }
+                return Poll::Ready(send_head(response, is_post, config, &mut respond));
             }
             if abandoned.is_none() && respond.poll_reset(context).is_ready() {
                 disconnect.raise();
@@ -137,12 +143,16 @@ fn send_head(
     if !is_post || head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != GRPC) {
         forbid_embedding(&mut head.headers);
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms());
-        let date = HeaderValue::try_from(httpdate::fmt_http_date(now));
-        head.headers.extend(date.map(|date| (header::DATE, date)));
+        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(now)) {
+            head.headers.append(header::DATE, date);
+        }
     }
     let is_empty = body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), is_empty).ok()?;
-    (!is_empty).then_some(UnsentBody { body, stream, stall, is_endless })
+    if is_empty {
+        return None;
+    }
+    Some(UnsentBody { body, stream, stall, is_endless })
 }
 
 fn default_stall(config: &Config) -> WriteStall {
@@ -271,7 +281,8 @@ impl RequestBody {
         {
             self.peeked = frame;
         }
-        self.peeked.as_ref()?.as_ref().ok()?.data_ref().filter(|_| self.stream.is_end_stream())
+        let Some(Ok(frame)) = &self.peeked else { return None };
+        if self.stream.is_end_stream() { frame.data_ref() } else { None }
     }
 }
 

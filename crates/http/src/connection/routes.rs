@@ -32,14 +32,18 @@ pub struct Shortcuts {
 
 impl Shortcuts {
     fn find(&self, request: &Request) -> Option<&Endpoint> {
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         if request.version() == Version::HTTP_2 {
+            if method != Method::POST {
+                return None;
+            }
             let (_, endpoint) = self.grpc.iter().find(|(name, _)| name == path)?;
-            return (method == Method::POST).then_some(endpoint);
+            return Some(endpoint);
         }
-        self.rest.iter().find_map(|(own, prefix, endpoint)| {
-            (own == method && path.starts_with(prefix)).then_some(endpoint)
-        })
+        let (_, _, endpoint) =
+            self.rest.iter().find(|(own, prefix, _)| own == method && path.starts_with(prefix))?;
+        Some(endpoint)
     }
 }
 

@@ -28,8 +28,10 @@ pub(super) const HANDSHAKE_RECORD: u8 = 0x16;
 /// Bytes that the kernel may hold before it sends them. It would take some MiB otherwise, and so a
 /// client that reads slowly could seem to read nothing for minutes.
 const UNSENT: u32 = 128 << 10;
-/// TCP keepalive: idle time, probe interval and probe count.
-const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
+/// TCP keepalive: the idle time before the first probe, the time between probes, and their number.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 /// The most bytes that are peeked to detect the protocol or a disconnect.
 const PEEKED: usize = 8;
 
@@ -58,12 +60,14 @@ enum Transport {
 
 /// Sets the options of an accepted connection.
 pub(crate) fn set_options(stream: &TcpStream) -> io::Result<()> {
-    let (time, interval, retries) = KEEPALIVE;
-    let keepalive = TcpKeepalive::new().with_time(time).with_interval(interval);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     limit_unsent(&socket, UNSENT)?;
-    socket.set_tcp_keepalive(&keepalive.with_retries(retries))
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 impl Stream {
@@ -92,7 +96,8 @@ impl Stream {
             }
             let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
             let hello = start.client_hello();
-            let has_node_alpn = hello.alpn().is_some_and(|mut all| all.any(|it| it == NODE_ALPN));
+            let has_node_alpn =
+                hello.alpn().is_some_and(|mut offered| offered.any(|name| name == NODE_ALPN));
             let config = identity.server_for(&hello, http2);
             let stream = start.into_stream(config).await?;
             Ok(Self { has_node_alpn, ..Self::new(Transport::Tls(Box::new(stream))) })
@@ -182,7 +187,8 @@ impl Transport {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (before, mut passed) = (into.filled().len(), repair.take(into.remaining()));
+        let before = into.filled().len();
+        let mut passed = repair.take(into.remaining());
         while passed.is_empty() {
             ready!(self.poll_read(context, into))?;
             if into.filled().len() == before {
