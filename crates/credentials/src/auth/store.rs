@@ -143,7 +143,7 @@ impl AuthStore {
     /// Whether authentication is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.is_required() || self.accounts().enabled || self.accounts().required
+        self.is_required() || self.accounts().requires_authentication()
     }
 
     /// Whether this node's settings enable authentication, whatever the accounts say.

@@ -148,7 +148,7 @@ impl<'a> Administration<'a> {
                     && accounts.users.values().any(|it| it.roles.contains(credentials::auth::ROOT))
         };
         let is_only_way_in =
-            (after.enabled || after.required || access.is_required()) && access.is_empty();
+            (after.requires_authentication() || access.is_required()) && access.is_empty();
         if is_only_way_in && !has_administrator(after) && (enables || has_administrator(before)) {
             return Err(AccountError::NoAdministrator.into());
         }
