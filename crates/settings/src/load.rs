@@ -15,7 +15,7 @@ use super::check::{check, check_change, check_paths, complete};
 use super::paths::{Settled, settle};
 use super::spelling::{bare_word, flag, with_small_flags};
 use super::{Auth, Config, ConfigError, Peer, includes};
-use api::text::{bare, read_text};
+use api::text::{NO_BREAK_SPACE, bare, read_text};
 use credentials::Credentials;
 use credentials::auth::{
     AdminSecrets, AuthStore, Certificate, SECRET_MIN, SharedAuthStore, is_secret, read_secrets,
@@ -501,7 +501,7 @@ impl Layers {
                 let begin = text.get(..start)?.rfind('\n').map_or(0, |end| end + 1);
                 text[begin..].lines().next()
             });
-            let remedy = if line.is_some_and(|line| line.contains('\u{a0}')) {
+            let remedy = if line.is_some_and(|line| line.contains(NO_BREAK_SPACE)) {
                 "the line has a no-break space, as web pages do; replace it with a space".to_owned()
             } else if let Some("port" | "host" | "bind" | "address" | "listen" | "server") = unknown
             {

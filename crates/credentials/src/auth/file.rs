@@ -10,7 +10,7 @@ use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use toml::value::{Datetime, Offset};
 
-use api::text::Credential;
+use api::text::{Credential, NO_BREAK_SPACE};
 
 use super::index::Principal;
 use super::last_use::LastUse;
@@ -101,7 +101,7 @@ impl FileCredentials {
             let mut why = without_quotes(text, &error);
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.and_then(|before| text.lines().nth(before.matches('\n').count()));
-            if line.is_some_and(|line| line.contains('\u{a0}')) {
+            if line.is_some_and(|line| line.contains(NO_BREAK_SPACE)) {
                 why += "; note the no-break space (U+00A0) on that line";
             }
             AuthError(why)
