@@ -18,7 +18,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use serde::de::value::MapAccessDeserializer;
+use serde::de::value::{MapAccessDeserializer, MapDeserializer};
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -117,10 +117,40 @@ pub enum Refusal<E> {
 pub enum ReadError<E> {
     /// The input cannot be read, or is not text; see [`super::text::not_text`].
     Input(io::Error),
-    /// The content is invalid. The message includes the position.
-    Content(String),
+    /// The content is invalid.
+    Content {
+        /// The message, which includes the position.
+        why: String,
+        /// The kind of mistake.
+        cause: Cause,
+    },
     /// The callback failed.
     Failed(E),
+}
+
+/// The kind of mistake in invalid content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The input begins with neither an object nor an array.
+    NotJson,
+    /// A top-level field has a typed or nested value.
+    NotString,
+    /// Any other mistake.
+    Other,
+}
+
+impl Cause {
+    /// Whether the input may be a configuration file instead of an export.
+    #[must_use]
+    pub fn suggests_settings(self) -> bool {
+        matches!(self, Self::NotJson | Self::NotString)
+    }
+}
+
+impl<E> ReadError<E> {
+    fn content(why: impl Into<String>) -> Self {
+        Self::Content { why: why.into(), cause: Cause::Other }
+    }
 }
 
 impl<E> From<io::Error> for ReadError<E> {
@@ -147,7 +177,7 @@ pub fn read_with_revisions<E>(
     let mut start = Vec::new();
     input.by_ref().take(START).read_to_end(&mut start)?;
     if let Some(what) = other_file(&start) {
-        return Err(ReadError::Content(what.into()));
+        return Err(ReadError::content(what));
     }
     let mut input = TextReader::new(Cursor::new(start).chain(input));
     let start = input.fill_buf()?.trim_ascii_start();
@@ -156,9 +186,9 @@ pub fn read_with_revisions<E>(
         Some(b'{' | b'[') => {}
         Some(_) if start.starts_with(NO_BREAK_SPACE.as_bytes()) => {
             let why = "the file begins with a no-break space (U+00A0); remove it";
-            return Err(ReadError::Content(why.into()));
+            return Err(ReadError::content(why));
         }
-        Some(_) => return Err(ReadError::Content(NOT_JSON.into())),
+        Some(_) => return Err(ReadError::Content { why: NOT_JSON.into(), cause: Cause::NotJson }),
     }
     let mut first = Vec::new();
     let (shape, is_ambiguous) = detect(&mut input, &mut first)?;
@@ -171,13 +201,6 @@ pub fn read_with_revisions<E>(
         Shape::Map => read_document(input, &mut taker)?,
     }
     Ok(taker.summary)
-}
-
-/// Whether the message of a [`ReadError::Content`] is one that a configuration file causes: the input
-/// is not JSON, or has typed or nested values.
-#[must_use]
-pub fn suggests_settings(why: &str) -> bool {
-    why == NOT_JSON || why.contains(EXPECTED_VALUE) || why.starts_with("unknown field")
 }
 
 /// Describes a binary file that users may mistake for an export.
@@ -317,6 +340,8 @@ struct Seen {
     /// The number of top-level fields that are keys.
     members: u64,
     has_value: bool,
+    /// The reading has failed at a typed or nested value. The error of serde holds only a message.
+    has_non_string: bool,
     /// How many keys etcd had, and whether it left some out.
     count: u64,
     more: bool,
@@ -365,13 +390,14 @@ fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(),
     if let Some(error) = taker.failed.take() {
         return Err(ReadError::Failed(error));
     }
+    let cause = if seen.has_non_string { Cause::NotString } else { Cause::Other };
     read.map_err(|error| match error {
         error if error.is_io() => ReadError::Input(error.into()),
-        error => ReadError::Content(explain_json_at(&error, &input.current())),
+        error => ReadError::Content { why: explain_json_at(&error, &input.current()), cause },
     })?;
     if seen.is_etcd && seen.members > 0 {
         let why = "the file mixes etcdctl's format with another one";
-        return Err(ReadError::Content(why.into()));
+        return Err(ReadError::content(why));
     }
     let keys = taker.summary.keys;
     if seen.is_etcd && seen.more {
@@ -515,6 +541,12 @@ impl<E> Member<'_, '_, E> {
         self.seen.members += 1;
         self.taker.give(exported).map_err(J::custom)
     }
+
+    /// The error for a value that is neither a string nor an object.
+    fn wrong_type<J: de::Error>(self, found: de::Unexpected<'_>) -> J {
+        self.seen.has_non_string = true;
+        J::invalid_type(found, &self)
+    }
 }
 
 impl<'de, E> DeserializeSeed<'de> for Member<'_, '_, E> {
@@ -548,11 +580,17 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
             self.taker.note_revision(fields.get("revision"));
             return Ok(());
         }
-        let fields = GivenFields::deserialize(Value::Object(fields)).map_err(de::Error::custom)?;
+        // The first unknown or invalid field fails, so an unknown one counts only if it is reached.
+        let fields = fields.into_iter().inspect(|(name, _)| {
+            self.seen.has_non_string |= !GivenFields::NAMES.contains(&name.as_str());
+        });
+        let fields =
+            GivenFields::deserialize(MapDeserializer::new(fields)).map_err(de::Error::custom)?;
         let value = match (fields.value, fields.base64) {
             (Some(text), None) => text.into_bytes(),
             (None, Some(text)) => decode(&text)?,
             (None, None) | (Some(_), Some(_)) => {
+                self.seen.has_non_string = true;
                 return Err(de::Error::custom("a value is a string or {\"base64\":\"...\"}"));
             }
         };
@@ -563,7 +601,7 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
 
     fn visit_seq<S: SeqAccess<'de>>(self, mut keys: S) -> Result<(), S::Error> {
         if self.name != "kvs" {
-            return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
+            return Err(self.wrong_type(de::Unexpected::Seq));
         }
         self.seen.is_etcd = true;
         while let Some(EtcdKey { key, value, lease, mod_revision }) = keys.next_element()? {
@@ -578,15 +616,27 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
 
     fn visit_u64<J: de::Error>(self, number: u64) -> Result<(), J> {
         if self.name != "count" {
-            return Err(J::invalid_type(de::Unexpected::Unsigned(number), &self));
+            return Err(self.wrong_type(de::Unexpected::Unsigned(number)));
         }
         (self.seen.is_etcd, self.seen.count) = (true, number);
         Ok(())
     }
 
+    fn visit_i64<J: de::Error>(self, number: i64) -> Result<(), J> {
+        Err(self.wrong_type(de::Unexpected::Signed(number)))
+    }
+
+    fn visit_f64<J: de::Error>(self, number: f64) -> Result<(), J> {
+        Err(self.wrong_type(de::Unexpected::Float(number)))
+    }
+
+    fn visit_unit<J: de::Error>(self) -> Result<(), J> {
+        Err(self.wrong_type(de::Unexpected::Unit))
+    }
+
     fn visit_bool<J: de::Error>(self, more: bool) -> Result<(), J> {
         if self.name != "more" {
-            return Err(J::invalid_type(de::Unexpected::Bool(more), &self));
+            return Err(self.wrong_type(de::Unexpected::Bool(more)));
         }
         (self.seen.is_etcd, self.seen.more) = (true, more);
         Ok(())
@@ -600,6 +650,10 @@ struct GivenFields {
     value: Option<String>,
     base64: Option<String>,
     ttl: Option<Ttl>,
+}
+
+impl GivenFields {
+    const NAMES: [&str; 3] = ["value", "base64", "ttl"];
 }
 
 /// A time to live, as `"30s"` or `30`.
@@ -742,7 +796,7 @@ fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<()
         if text.trim_ascii().is_empty() {
             continue;
         }
-        let wrong = |why: String| ReadError::Content(format!("line {number}: {why}"));
+        let wrong = |why: String| ReadError::content(format!("line {number}: {why}"));
         let mut line = serde_json::from_slice::<Line>(&text);
         if line.as_ref().is_err_and(serde_json::Error::is_eof) {
             // `jq` spreads an object over several lines.

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use mmapd_api::exported::{Exported, ReadError, Refusal, Summary, read_exported};
+use mmapd_api::exported::{Cause, Exported, ReadError, Refusal, Summary, read_exported};
 
 const ETCDCTL: &[u8] = include_bytes!("exported/etcdctl.json");
 const GATEWAY: &[u8] = include_bytes!("exported/etcd-gateway.json");
@@ -48,7 +48,7 @@ fn read(bytes: &[u8]) -> Read {
             Ok((keys, summary))
         }
         Err(ReadError::Input(error)) => Err(error.to_string()),
-        Err(ReadError::Content(why)) => Err(why),
+        Err(ReadError::Content { why, .. }) => Err(why),
         Err(ReadError::Failed(never)) => match never {},
     }
 }
@@ -213,10 +213,31 @@ fn a_refusal_gets_its_place_and_other_failures_go_through() {
     for file in [ETCDCTL, CONSUL, MAP, DUMP, &slurped(DUMP)] {
         let unfit =
             read_exported::<&str>(file, None, &mut |_| Err(Refusal::Unfit("too long".into())));
-        let Err(ReadError::Content(why)) = unfit else { panic!("{unfit:?}") };
+        let Err(ReadError::Content { why, .. }) = unfit else { panic!("{unfit:?}") };
         assert!(why.contains("too long") && why.contains("line "), "{why}");
         let failed = read_exported(file, None, &mut |_| Err(Refusal::Failed("no disk")));
         assert!(matches!(failed, Err(ReadError::Failed("no disk"))), "{failed:?}");
+    }
+}
+
+#[test]
+fn invalid_content_has_a_cause() {
+    for (file, expected) in [
+        ("debug: false", Cause::NotJson),
+        (r#"{"a": false}"#, Cause::NotString),
+        (r#"{"a": 1}"#, Cause::NotString),
+        (r#"{"a": -1}"#, Cause::NotString),
+        (r#"{"a": 1.5}"#, Cause::NotString),
+        (r#"{"a": null}"#, Cause::NotString),
+        (r#"{"a": []}"#, Cause::NotString),
+        (r#"{"a": {}}"#, Cause::NotString),
+        (r#"{"a": {"host": "b"}}"#, Cause::NotString),
+        (r#"{"a": {"base64": 1, "host": "b"}}"#, Cause::Other),
+        (r#"{"a": {"value": "b", "ttl": 30}, "c": "#, Cause::Other),
+    ] {
+        let read = read_exported::<Infallible>(file.as_bytes(), None, &mut |_| Ok(()));
+        let Err(ReadError::Content { cause, .. }) = read else { panic!("{file}: {read:?}") };
+        assert_eq!(cause, expected, "{file}");
     }
 }
 

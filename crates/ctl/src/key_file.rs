@@ -150,11 +150,11 @@ impl<'a> KeyFile<'a> {
         let text = read_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
         match export {
             Ok(summary) => Ok((Content::Export { file, has_types: false }, summary)),
-            Err(ReadError::Content(_)) if options.typed && !text.contains(['\0', '{']) => {
+            Err(ReadError::Content { .. }) if options.typed && !text.contains(['\0', '{']) => {
                 Err("the format is unknown; pass --format yaml, toml, env, properties or csv"
                     .into())
             }
-            Err(error @ ReadError::Content(_)) => {
+            Err(error @ ReadError::Content { .. }) => {
                 Err(describe(&error) + &advice(&text, bytes.len()))
             }
             Err(error @ (ReadError::Input(_) | ReadError::Failed(()))) => Err(describe(&error)),
@@ -330,7 +330,7 @@ fn advice(text: &str, file_bytes: usize) -> String {
 
 fn describe<E>(error: &ReadError<E>) -> String {
     match error {
-        ReadError::Content(why) => why.clone(),
+        ReadError::Content { why, .. } => why.clone(),
         ReadError::Input(error) => {
             not_text(error).map_or_else(|| error.to_string(), |it| it.to_string())
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::node_files::{Counted, NodeFiles, announce_store, bar};
 use super::rollback::Rollback;
 use crate::exit::{Exit, Fatal};
-use api::exported::{ReadError, Shape};
+use api::exported::{Cause, ReadError, Shape};
 use api::text::not_text;
 use ctl::ShapeArgs;
 use replica::node::offline::import::{ImportError, Importer, leftovers};
@@ -74,9 +74,9 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Exit, Fatal> {
     let outcome = build(&config, |importer| fill(input, importer, args, &mut others));
     progress.finish_and_clear();
     let outcome = outcome.map_err(|problem| match problem {
-        Problem::Content(why) => {
+        Problem::Content { why, cause } => {
             let mut message = format!("{name}: {why}; nothing was imported");
-            if api::exported::suggests_settings(&why) {
+            if cause.suggests_settings() {
                 message += ". To write a configuration file or the output of `mmapctl ls --format`, \
                             start the node and use `mmapctl load`";
             }
@@ -140,7 +140,10 @@ impl From<ImportError> for Fatal {
 /// Why not all keys were imported.
 enum Problem {
     /// The input is empty, incomplete or malformed.
-    Content(String),
+    Content {
+        why: String,
+        cause: Cause,
+    },
     Read(io::Error),
     Import(ImportError),
 }
@@ -155,7 +158,7 @@ impl From<ReadError<ImportError>> for Problem {
     fn from(error: ReadError<ImportError>) -> Self {
         match error {
             ReadError::Input(error) => Self::Read(error),
-            ReadError::Content(why) => Self::Content(why),
+            ReadError::Content { why, cause } => Self::Content { why, cause },
             ReadError::Failed(error) => Self::Import(error),
         }
     }
@@ -212,5 +215,5 @@ fn fill(
         }
         _ => return Ok(importer),
     };
-    Err(Problem::Content(why))
+    Err(Problem::Content { why, cause: Cause::Other })
 }
