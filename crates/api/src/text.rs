@@ -206,9 +206,23 @@ pub fn not_text(error: &io::Error) -> Option<NotText> {
 /// Describes an error in the JSON `text`, with its likely cause.
 #[must_use]
 pub fn explain_json(error: &serde_json::Error, text: &[u8]) -> String {
+    explain_json_at(error, rest_of_line(error, text))
+}
+
+/// Whether a no-break space in the JSON `text` has caused the error. [`explain_json`] then says so.
+#[must_use]
+pub fn is_at_no_break_space(error: &serde_json::Error, text: &[u8]) -> bool {
+    rejects_no_break_space(error, rest_of_line(error, text))
+}
+
+fn rejects_no_break_space(error: &serde_json::Error, rest: &[u8]) -> bool {
+    error.is_syntax() && rest.starts_with(NO_BREAK_SPACE.as_bytes())
+}
+
+/// The line of the error, from the byte at which the parser stopped.
+fn rest_of_line<'a>(error: &serde_json::Error, text: &'a [u8]) -> &'a [u8] {
     let line = text.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
-    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
-    explain_json_at(error, rest.unwrap_or_default())
+    line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default()
 }
 
 /// Like [`explain_json`]. `rest` begins with the byte at which the parser stopped.
@@ -216,7 +230,7 @@ pub(crate) fn explain_json_at(error: &serde_json::Error, rest: &[u8]) -> String 
     let message = error.to_string();
     if error.is_eof() {
         format!("the file is truncated: {message}")
-    } else if error.is_syntax() && rest.starts_with(NO_BREAK_SPACE.as_bytes()) {
+    } else if rejects_no_break_space(error, rest) {
         format!("{message}; replace the no-break space (U+00A0) there with a space")
     } else if message.starts_with("expected value") || message.starts_with("invalid number") {
         format!("{message}; JSON has no NaN or Infinity, and text needs double quotes")

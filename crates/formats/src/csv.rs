@@ -35,7 +35,7 @@ fn find_header(text: &str) -> Result<(Header, usize), Invalid> {
             return Ok((header, end));
         }
     }
-    Err(Invalid(format!(
+    Err(Invalid::new(format!(
         "none of the first {HEADER_LINES} lines is a header with one column \"key\" and one column \
          \"value\"; add the line key,value"
     )))

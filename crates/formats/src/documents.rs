@@ -13,7 +13,7 @@ pub(crate) fn select(documents: &[(usize, Node)], numbers: &[usize]) -> Result<N
     let count = documents.len();
     if numbers.is_empty() && count > 1 {
         let lines: Vec<_> = documents.iter().take(LISTED_MAX).map(|it| it.0.to_string()).collect();
-        return Err(Invalid(format!(
+        return Err(Invalid::new(format!(
             "the file has {count} documents, which begin on lines {}; choose one with --document 1, \
              or merge several in order with --document 1,2",
             lines.join(", ")
@@ -28,7 +28,7 @@ pub(crate) fn select(documents: &[(usize, Node)], numbers: &[usize]) -> Result<N
         Some((line, _)) => {
             Err(Invalid::at(*line, "the document must be a map of names and values"))
         }
-        None => Err(Invalid(format!("there is no document {number}; the file has {count}"))),
+        None => Err(Invalid::new(format!("there is no document {number}; the file has {count}"))),
     })
 }
 

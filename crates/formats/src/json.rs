@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use crate::exports::is_taken_for_export;
 use crate::folders::{Item, nest};
 use crate::tree::{Member, Node};
-use crate::{DEPTH_MAX, Invalid, Lines, to_json};
+use crate::{Cause, DEPTH_MAX, Invalid, Lines, to_json};
 
 /// An object's fields in their order, including duplicates.
 pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
@@ -54,9 +54,13 @@ pub(crate) fn without_comments(text: &str) -> String {
 
 fn syntax_error(text: &str, error: &serde_json::Error) -> Invalid {
     if text.trim().is_empty() {
-        return Invalid("the file is empty".into());
+        return Invalid::new("the file is empty".into());
     }
-    Invalid(api::text::explain_json(error, text.as_bytes()))
+    let invalid = Invalid::new(api::text::explain_json(error, text.as_bytes()));
+    if api::text::is_at_no_break_space(error, text.as_bytes()) {
+        return invalid.caused_by(Cause::NoBreakSpace);
+    }
+    invalid
 }
 
 struct Reader<'a> {

@@ -162,26 +162,44 @@ pub struct Written {
 
 /// Why a file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Invalid(String);
+pub struct Invalid {
+    message: String,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// The message already points at the no-break space.
+    NoBreakSpace,
+    Other,
+}
 
 impl Invalid {
+    fn new(message: String) -> Self {
+        Self { message, cause: Cause::Other }
+    }
+
+    fn caused_by(self, cause: Cause) -> Self {
+        Self { cause, ..self }
+    }
+
     fn at(line: usize, why: impl fmt::Display) -> Self {
-        Self(format!("line {line}: {why}"))
+        Self::new(format!("line {line}: {why}"))
     }
 
     fn set_twice(name: &str, first: usize, second: usize) -> Self {
         let earlier = if first == second { String::new() } else { format!("on line {first} and ") };
-        Self(format!("{name:?} is set twice, {earlier}on line {second}; remove one"))
+        Self::new(format!("{name:?} is set twice, {earlier}on line {second}; remove one"))
     }
 
     /// Points out what copying from a web page leaves in a file.
     fn with_paste_hint(self, text: &str) -> Self {
         if text.trim_start().starts_with("```") {
-            Self(format!("{self}; remove the Markdown fence around the text"))
-        } else if !self.0.contains("no-break space")
+            Self::new(format!("{self}; remove the Markdown fence around the text"))
+        } else if self.cause != Cause::NoBreakSpace
             && let Some(at) = text.find(NO_BREAK_SPACE)
         {
-            Self(format!("{self}; note the no-break space on line {}", Lines::of(text).at(at)))
+            Self::new(format!("{self}; note the no-break space on line {}", Lines::of(text).at(at)))
         } else {
             self
         }
@@ -194,7 +212,7 @@ impl Invalid {
 
 impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.message)
     }
 }
 
@@ -316,15 +334,15 @@ pub fn write<'a>(
 /// The file's text without byte-order marks, and with LF as its only line ending.
 fn decode(bytes: &[u8]) -> Result<String, Invalid> {
     if bytes.len() > FILE_MAX {
-        return Err(Invalid(format!(
+        return Err(Invalid::new(format!(
             "a configuration file may have at most {} MiB",
             FILE_MAX >> 20
         )));
     }
     if bytes.starts_with(b"PK\x03\x04") {
-        return Err(Invalid("this is a ZIP archive or a spreadsheet; save it as CSV".into()));
+        return Err(Invalid::new("this is a ZIP archive or a spreadsheet; save it as CSV".into()));
     }
-    let text = read_text(bytes).map_err(|why| Invalid(why.to_string()))?.replace("\r\n", "\n");
+    let text = read_text(bytes).map_err(|why| Invalid::new(why.to_string()))?.replace("\r\n", "\n");
     // The YAML parser would take a NUL for the end of the file.
     match text.find('\0') {
         Some(at) => {

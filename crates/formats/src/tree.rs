@@ -59,7 +59,7 @@ pub(crate) fn flatten(
     warnings: &mut Warnings,
 ) -> Result<Vec<Setting>, Invalid> {
     let Node::Map(members) = document else {
-        return Err(Invalid("the top level must be a map of names and values".into()));
+        return Err(Invalid::new("the top level must be a map of names and values".into()));
     };
     let mut flattener = Flattener {
         format,
@@ -85,7 +85,7 @@ fn check_readable(settings: &[Setting]) -> Result<(), Invalid> {
         settings.iter().map(|it| (it.key.as_bytes(), it.value.as_bytes(), it.content_type()));
     let mut entries: Vec<_> = entries.collect();
     entries.sort_unstable();
-    assemble(b"", entries).map(drop).map_err(|why| Invalid(why.to_string()))
+    assemble(b"", entries).map(drop).map_err(|why| Invalid::new(why.to_string()))
 }
 
 /// What is wrong with one member, or with the items of its list.
@@ -217,7 +217,7 @@ impl<'a> Flattener<'a> {
              false or true, or add quotes. `mmapctl import` also accepts False and True"
         };
         let keys: Vec<_> = self.misread.iter().map(|key| format!("{key:?}")).collect();
-        Err(Invalid(format!("{}: {why}", keys.join(", "))))
+        Err(Invalid::new(format!("{}: {why}", keys.join(", "))))
     }
 
     fn add(&mut self, value: String, is_json: bool, line: usize) -> Result<(), Invalid> {
@@ -228,7 +228,7 @@ impl<'a> Flattener<'a> {
             return Err(Invalid::at(line, why));
         }
         if let Some((path, first)) = self.origins.insert(key.clone(), (self.path.clone(), line)) {
-            return Err(Invalid(format!(
+            return Err(Invalid::new(format!(
                 "{} on line {first} and {} on line {line} would both become the key {key:?}; \
                  rename one",
                 dotted(&path),

@@ -2,7 +2,7 @@
 
 use granit_parser::{Event as Raw, Parser, ScalarStyle};
 
-use crate::Invalid;
+use crate::{Cause, Invalid};
 
 /// They look like spaces, but YAML reads them as letters.
 const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
@@ -45,7 +45,7 @@ fn check_edges(text: &str, first_line: usize, last_line: usize) -> Result<(), In
                  space, or add quotes to keep it",
                 u32::from(space)
             );
-            return Err(Invalid::at(line, why));
+            return Err(Invalid::at(line, why).caused_by(Cause::NoBreakSpace));
         }
     }
     Ok(())
