@@ -1,6 +1,6 @@
 //! The YAML parser's events, reduced to those that make up nodes.
 
-use granit_parser::{Event as Raw, Parser, ScalarStyle};
+use granit_parser::{ErrorKind, Event as Raw, Parser, ScalarStyle, ScanError};
 
 use crate::{Cause, Invalid};
 
@@ -30,9 +30,14 @@ pub(super) struct Event {
 
 pub(super) type Events<'a> = Box<dyn Iterator<Item = Result<Event, Invalid>> + 'a>;
 
-fn syntax_error(line: usize, why: &str) -> Invalid {
+fn syntax_error(error: &ScanError) -> Invalid {
+    let line = error.marker().line();
     // The scanner looks ahead, so it can reach its own limit first.
-    if why == "recursion limit exceeded" { Invalid::too_deep(line) } else { Invalid::at(line, why) }
+    if matches!(error.kind(), ErrorKind::RecursionLimitExceeded) {
+        Invalid::too_deep(line)
+    } else {
+        Invalid::at(line, error.info())
+    }
 }
 
 /// Rejects an unquoted scalar that begins or ends with a no-break space, which its author took for
@@ -57,7 +62,7 @@ pub(super) fn parse(text: &str) -> Events<'_> {
     Box::new(Parser::new_from_str_with_options(text, as_libyaml).filter_map(|parsed| {
         let (raw, span) = match parsed {
             Ok(parsed) => parsed,
-            Err(error) => return Some(Err(syntax_error(error.marker().line(), &error.info()))),
+            Err(error) => return Some(Err(syntax_error(&error))),
         };
         let anchor = raw.anchor_id().unwrap_or(0);
         let tag = raw.tag().map(|tag| [tag.handle(), tag.suffix()].concat());
