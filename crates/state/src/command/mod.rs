@@ -104,11 +104,14 @@ impl Request {
         self.caller = (changes_keys && !name.is_empty()).then(|| Bytes::copy_from_slice(name));
     }
 
-    /// The rules that the fields need which [`Self::restrict_to`] can remove.
+    /// The oldest rules that support the fields which [`Self::restrict_to`] can remove.
     pub(crate) fn optional_rules(&self) -> Rules {
-        let of_event = self.event.as_ref().map(|event| event.kind.rules());
-        let is_shared = matches!(self.command, Command::Lock { etcd: true, .. });
-        of_event.max(is_shared.then_some(rules::CONTENDERS)).unwrap_or_default()
+        let of_event = self.event.as_ref().map(|event| event.kind.rules()).unwrap_or_default();
+        if matches!(self.command, Command::Lock { etcd: true, .. }) {
+            of_event.max(rules::CONTENDERS)
+        } else {
+            of_event
+        }
     }
 
     /// The rules under which the request keeps all its fields. No request is made under older rules than
@@ -538,10 +541,12 @@ impl Command {
     /// not be rejected.
     pub(crate) fn budgeted_parts(&self) -> Option<u64> {
         if let Self::DeleteRange { range } = self {
-            return range.only_key().is_none().then_some(1);
+            return if range.only_key().is_some() { None } else { Some(1) };
         }
         let Self::Txn(txn) = self else { return None };
-        let (mut parts, mut deletes, mut has_range) = (0, 0, false);
+        let mut parts = 0;
+        let mut deletes = 0;
+        let mut has_range = false;
         txn.each_part(&mut |range, op| {
             parts += 1;
             deletes += u64::from(matches!(op, Some(Op::Delete { .. })));

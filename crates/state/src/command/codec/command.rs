@@ -90,7 +90,10 @@ impl Code for KeyRange {
     fn parse(input: &mut Input<'_>) -> Option<Self> {
         let start = input.bytes_of(0..=KEY_MAX + 1)?;
         let end: Option<Bytes> = Option::parse(input)?;
-        (end.as_ref().is_none_or(|end| end.len() <= KEY_MAX + 1)).then_some(Self { start, end })
+        if end.as_ref().is_some_and(|end| end.len() > KEY_MAX + 1) {
+            return None;
+        }
+        Some(Self { start, end })
     }
 }
 
@@ -205,7 +208,8 @@ impl Code for Txn {
         self.otherwise.put(out);
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
-        let (compares, then) = (Vec::parse(input)?, Vec::parse(input)?);
+        let compares = Vec::parse(input)?;
+        let then = Vec::parse(input)?;
         Some(Self { compares, then, otherwise: Vec::parse(input)?, whole: false })
     }
 }
@@ -478,7 +482,8 @@ impl Code for Command {
                 Self::Sweep(Sweep { young, ..Sweep::parse(input)? })
             }
             SWEEP_WITH_MIN => {
-                let (idempotency_min_ms, young) = (Some(u64::parse(input)?), Option::parse(input)?);
+                let idempotency_min_ms = Some(u64::parse(input)?);
+                let young = Option::parse(input)?;
                 Self::Sweep(Sweep { idempotency_min_ms, young, ..Sweep::parse(input)? })
             }
             COMPACT => Self::Compact { revision: u64::parse(input)? },
@@ -489,7 +494,10 @@ impl Code for Command {
                 let changes: Vec<(Bytes, Option<Bytes>)> = Vec::parse(input)?;
                 let is_valid =
                     changes.iter().all(|(name, _)| (1..=ROW_NAME_MAX).contains(&name.len()));
-                is_valid.then_some(Self::Catalog { table, version, changes })?
+                if !is_valid {
+                    return None;
+                }
+                Self::Catalog { table, version, changes }
             }
             QUOTA => Self::Quota {
                 prefix: input.bytes_of(0..=QUOTA_PREFIX_MAX)?,
@@ -524,18 +532,24 @@ const CALLER: u8 = 74;
 const ALLOWANCE: u8 = 75;
 const EVENT: u8 = 76;
 
+/// The first tag of a payload after its wall-clock time, accounts version and caller.
+fn tag_after_common_fields(mut payload: &[u8]) -> Option<&u8> {
+    for tag in [WALL, ACCOUNTS] {
+        if payload.first() == Some(&tag) {
+            payload = payload.get(1 + size_of::<u64>()..)?;
+        }
+    }
+    if let Some(caller) = payload.strip_prefix(&[CALLER]) {
+        let (len, name) = caller.split_first_chunk()?;
+        payload = name.get(u32::from_le_bytes(*len) as usize..)?;
+    }
+    payload.first()
+}
+
 /// Is this a sweep or a compaction? Other requests are not decoded.
 pub(crate) fn trims_history(payload: &Bytes) -> bool {
-    let rest = if payload.first() == Some(&WALL) { payload.get(9..) } else { Some(&payload[..]) };
-    let rest = rest.and_then(|it| if it.first() == Some(&ACCOUNTS) { it.get(9..) } else { rest });
-    let rest = rest.and_then(|it| {
-        let Some(caller) = it.strip_prefix(&[CALLER]) else { return rest };
-        let (len, name) = caller.split_first_chunk()?;
-        name.get(u32::from_le_bytes(*len) as usize..)
-    });
-    let first = rest.and_then(<[u8]>::first);
     matches!(
-        first,
+        tag_after_common_fields(payload),
         Some(
             &(SWEEP
                 | SWEEP_OF_OLD
@@ -559,8 +573,10 @@ impl Request {
     /// [`Request::wall_ms`] of a log entry, without decoding its command.
     #[must_use]
     pub fn stamp(kind: raft::types::EntryKind, payload: &[u8]) -> u64 {
-        let rest =
-            payload.strip_prefix(&[WALL]).filter(|_| kind == raft::types::EntryKind::Command);
+        if kind != raft::types::EntryKind::Command {
+            return 0;
+        }
+        let rest = payload.strip_prefix(&[WALL]);
         rest.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
@@ -614,11 +630,12 @@ impl Request {
     #[must_use]
     pub fn decode(payload: &Bytes) -> Option<Self> {
         let mut input = Input::new(payload);
-        let (mut wall_ms, mut owner, mut idempotency, mut fence) = (0, None, None, None);
+        let mut wall_ms = 0;
         if payload.first() == Some(&WALL) {
             input.at += 1;
             wall_ms = u64::parse(&mut input).filter(|wall_ms| *wall_ms != 0)?;
         }
+        let mut owner = None;
         if payload.get(input.at) == Some(&OWNER) {
             input.at += 1;
             owner = Some(input.bytes_of(0..=OWNER_MAX)?);
@@ -628,11 +645,13 @@ impl Request {
             input.at += 1;
             effective_owner = Some(input.bytes_of(1..=OWNER_MAX)?);
         }
+        let mut idempotency = None;
         if payload.get(input.at) == Some(&IDEMPOTENCY) {
             input.at += 1;
             let key = input.bytes_of(1..=IDEMPOTENCY_KEY_MAX)?;
             idempotency = Some(Idempotency { key, fingerprint: u128::parse(&mut input)? });
         }
+        let mut fence = None;
         if payload.get(input.at) == Some(&FENCE) {
             input.at += 1;
             let name = input.bytes_of(1..=LOCK_NAME_MAX)?;
@@ -660,7 +679,10 @@ impl Request {
             event = Some(Box::new(ClusterEvent::parse(&mut input)?));
         }
         let command = Command::parse(&mut input)?;
-        (input.at == payload.len()).then_some(Self {
+        if input.at != payload.len() {
+            return None;
+        }
+        Some(Self {
             wall_ms,
             owner,
             effective_owner,

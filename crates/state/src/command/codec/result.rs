@@ -104,7 +104,8 @@ impl Code for OpResult {
             3 => Self::Got { items: Vec::parse(input)?, more: bool::parse(input)? },
             4 => Self::Granted(Granted::parse(input)?),
             5 => {
-                let (items, count) = (Vec::parse(input)?, u64::parse(input)?);
+                let items = Vec::parse(input)?;
+                let count = u64::parse(input)?;
                 Self::Found(Found { items, count, more: bool::parse(input)? })
             }
             6 => Self::Txn { succeeded: bool::parse(input)?, results: input.nested(Vec::parse)? },
@@ -253,20 +254,23 @@ impl Applied {
             3 => Self::ConditionFailed { current: Option::parse(input)? },
             4 => Self::Unknown,
             5 => {
-                let (mod_revision, lease) = (u64::parse(input)?, u64::parse(input)?);
+                let mod_revision = u64::parse(input)?;
+                let lease = u64::parse(input)?;
                 Self::Touched { mod_revision, lease, ttl_ms: Option::parse(input)? }
             }
             6 => Self::Granted(Granted::parse(input)?),
             7 => Self::KeptAlive { ttls_ms: Vec::parse(input)? },
             8 => Self::Revoked { deleted: u64::parse(input)?, revision: u64::parse(input)? },
             9 => {
-                let (ticket, lease) = (u64::parse(input)?, u64::parse(input)?);
+                let ticket = u64::parse(input)?;
+                let lease = u64::parse(input)?;
                 Self::Locked { ticket, token: Option::parse(input)?, lease }
             }
             10 => Self::Held { token: u64::parse(input)? },
             11 => Self::Unlocked { revision: u64::parse(input)? },
             12 => {
-                let (revision, succeeded) = (u64::parse(input)?, bool::parse(input)?);
+                let revision = u64::parse(input)?;
+                let succeeded = bool::parse(input)?;
                 Self::Txn { succeeded, revision, results: Vec::parse(input)? }
             }
             13 => {
