@@ -25,7 +25,9 @@ impl State<'_, '_> {
         match (all.binary_search(&member), raised) {
             (Err(_), true) if all.len() >= ALARMS_MAX => return Ok(Applied::TooLarge),
             (Err(at), true) => all.insert(at, member),
-            (Ok(at), false) => drop(all.remove(at)),
+            (Ok(at), false) => {
+                all.remove(at);
+            }
             (Ok(_), true) | (Err(_), false) => return Ok(Applied::Alarmed { changed: false }),
         }
         let new: Vec<u8> = all.into_iter().flat_map(u64::to_le_bytes).collect();

@@ -67,7 +67,8 @@ impl Ancestor {
     }
 }
 
-/// An ancestor whose state a cluster continues. An ancestor that a recovery went back beyond is none.
+/// An ancestor whose state a cluster continues. If a recovery went back to a state from before an
+/// ancestor, that ancestor is not an origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub cluster: ClusterId,
@@ -104,8 +105,10 @@ pub struct InheritedBackups {
 #[must_use]
 pub fn stream(pinned: &PinnedCheckpoint) -> Option<PairStream> {
     let state = pinned.state();
-    (state.rules >= rules::COMPACT_BACKUPS)
-        .then(|| pinned.stream_pairs(WITHOUT_HISTORY, compacted(state)))
+    if state.rules < rules::COMPACT_BACKUPS {
+        return None;
+    }
+    Some(pinned.stream_pairs(WITHOUT_HISTORY, compacted(state)))
 }
 
 fn compacted(state: &DbState) -> DbState {
@@ -202,7 +205,8 @@ pub fn drop_row(db: &mut Db, table: Table, name: &str) -> Result<bool, StoreErro
     let mut txn = db.begin();
     let mut state = State::without_request(&mut txn, revision, &Limits::PRODUCTION)?;
     let existed = state.drop_row(table, name.as_bytes())?.is_some();
-    txn.commit().map(|_| existed)
+    txn.commit()?;
+    Ok(existed)
 }
 
 /// Stores [`View::ancestors`]. Call it after [`drop_archive`] or [`restart_archive`].

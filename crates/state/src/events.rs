@@ -76,8 +76,10 @@ pub(super) fn record_attached(
     encoded: &[u8],
     limits: &Limits,
 ) -> Result<(), StoreError> {
-    let event = ClusterEvent::decode(encoded).filter(|it| txn.state().rules >= it.kind.rules());
-    let Some(event) = event else { return Ok(()) };
+    let Some(event) = ClusterEvent::decode(encoded) else { return Ok(()) };
+    if txn.state().rules < event.kind.rules() {
+        return Ok(());
+    }
     let mut state = State::without_request(txn, entry.id.index.0, limits)?;
     state.record_event(&event)?;
     state.close()
@@ -140,7 +142,11 @@ impl View {
     pub fn open_incidents(&self, now_ms: u64) -> Result<Vec<StoredEvent>, StoreError> {
         let mut open = Vec::new();
         for kind in EventKind::INCIDENTS {
-            open.extend(self.stored_event(&incident_row(kind), now_ms)?.filter(|it| it.is_open));
+            if let Some(incident) = self.stored_event(&incident_row(kind), now_ms)?
+                && incident.is_open
+            {
+                open.push(incident);
+            }
         }
         open.sort_by_key(|incident| incident.id);
         Ok(open)

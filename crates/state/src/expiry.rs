@@ -170,8 +170,8 @@ impl State<'_, '_> {
                     self.erase(key, &current, Reason::Ttl)?;
                 }
                 Expiring::Lease(id) => {
-                    if !self.deletions.has_lease(id) {
-                        self.end(id)?.ok_or_else(|| corrupt("expiry"))?;
+                    if !self.deletions.has_lease(id) && self.end(id)?.is_none() {
+                        return Err(corrupt("expiry"));
                     }
                     // Expiring a large lease uses no delete budget, but may use a whole budget of
                     // steps.

@@ -17,7 +17,7 @@ use super::digest::digest;
 use super::expiry::{self, Expiring, key_expiry_key, lease_expiry_key};
 use super::history::{self, Before, Event, EventId, History};
 use super::idempotency;
-use super::leases::allowance::decode_charge;
+use super::leases::allowance::Charge;
 use super::leases::claims::{Claim, lease_lock_key};
 use super::leases::contenders::Contender;
 use super::leases::{Lease, attached_key};
@@ -111,10 +111,12 @@ impl<'a> Indexes<'a> {
     #[must_use]
     pub fn wrong(&self) -> Vec<String> {
         let state = self.snapshot.state();
-        let differs = |(sum, (_, what)): (&u128, &(Kind, &str))| {
-            (*sum != 0).then(|| format!("the index of {what} disagrees with the data"))
-        };
-        let mut wrong: Vec<String> = self.sums.iter().zip(&KINDS).filter_map(differs).collect();
+        let mut wrong = Vec::new();
+        for (sum, (_, what)) in self.sums.iter().zip(&KINDS) {
+            if *sum != 0 {
+                wrong.push(format!("the index of {what} disagrees with the data"));
+            }
+        }
         if let Some(foreign) = &self.foreign {
             wrong.push(format!("{foreign} is an unknown record"));
         }
@@ -199,7 +201,8 @@ impl<'a> Indexes<'a> {
     }
 
     fn event(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
-        let (at, event) = (history::parse_event_key(key)?, Event::decode(value)?);
+        let at = history::parse_event_key(key)?;
+        let event = Event::decode(value)?;
         if at >= self.first {
             self.add_actual(Kind::Events, Tree::History, event.key, &event_summary(at, event.kind));
         }
@@ -252,7 +255,7 @@ impl<'a> Indexes<'a> {
             1 | 3 => self.add_actual(Kind::Outcomes, Tree::Session, key, value),
             2 => {
                 let bytes = u64::from_le_bytes(value.try_into().ok()?);
-                self.usage.remove(name).filter(|usage| *usage == bytes)?;
+                require(self.usage.remove(name) == Some(bytes))?;
             }
             _ => return None,
         }
@@ -267,8 +270,8 @@ impl<'a> Indexes<'a> {
                 self.leases.insert(u64::from_be_bytes(*rest.first_chunk()?));
             }
             MetaPrefix::Lease => {
-                let (id, lease) =
-                    (u64::from_be_bytes(rest.try_into().ok()?), Lease::decode(value)?);
+                let id = u64::from_be_bytes(rest.try_into().ok()?);
+                let lease = Lease::decode(value)?;
                 self.add_expected(
                     Kind::LeaseEnds,
                     Tree::Ttl,
@@ -290,7 +293,7 @@ impl<'a> Indexes<'a> {
             }
             MetaPrefix::LeaseLock => self.add_actual(Kind::Locks, Tree::Meta, key, value),
             MetaPrefix::Charge => {
-                let (payer, bytes) = decode_charge(value)?;
+                let Charge { payer, bytes } = Charge::decode(value)?;
                 let sum = self.charges.entry(payer).or_default();
                 *sum = sum.saturating_add(bytes);
                 require(!rest.is_empty() && self.snapshot.get(Tree::Meta, rest).ok()?.is_some())?;
@@ -336,7 +339,8 @@ fn event_summary(at: EventId, kind: history::Kind) -> Vec<u8> {
 
 /// Returns the first event whose link to the earlier events of its key is wrong.
 fn first_bad_link(snapshot: &Snapshot) -> Result<Option<EventId>, StoreError> {
-    let (history, compact) = (History::new(snapshot)?, snapshot.state().compact_revision);
+    let history = History::new(snapshot)?;
+    let compact = snapshot.state().compact_revision;
     let mut found = None;
     history.each_after(0, |at, event| {
         if found.is_none() && !is_linked(&history, compact, &event)? {
@@ -348,7 +352,8 @@ fn first_bad_link(snapshot: &Snapshot) -> Result<Option<EventId>, StoreError> {
 }
 
 fn is_linked(history: &History<'_>, compact: u64, event: &Event<'_>) -> Result<bool, StoreError> {
-    let (back, link) = (event.back()?, event.link);
+    let back = event.back()?;
+    let link = event.link;
     if back.0 <= compact {
         // The previous event was removed from the history, before or after this event was written.
         // So both kinds of links are possible.

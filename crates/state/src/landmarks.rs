@@ -58,10 +58,10 @@ impl Landmarks {
     #[must_use]
     pub fn first_conflict(&self, other: &Self) -> Option<Index> {
         let first = |one: &Self, another: &Self| {
-            let is_forked = |it: &Landmark| {
-                another.iter().any(|twin| twin.id == it.id && twin.chain != it.chain)
+            let is_forked = |landmark: &Landmark| {
+                another.iter().any(|twin| twin.id == landmark.id && twin.chain != landmark.chain)
             };
-            one.iter().find(|it| another.contradicts(it.id) || is_forked(it))
+            one.iter().find(|landmark| another.contradicts(landmark.id) || is_forked(landmark))
         };
         first(self, other).into_iter().chain(first(other, self)).map(|it| it.id.index).min()
     }

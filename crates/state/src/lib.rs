@@ -177,7 +177,7 @@ pub fn trims_history(entry: &Entry) -> bool {
 /// The request in an entry, if that is a command which this binary knows.
 #[must_use]
 pub fn request_of(entry: &Entry) -> Option<Request> {
-    (entry.kind == EntryKind::Command).then(|| Request::decode(&entry.payload))?
+    if entry.kind == EntryKind::Command { Request::decode(&entry.payload) } else { None }
 }
 
 fn apply_decoded(
@@ -256,9 +256,9 @@ fn apply_command(
             return Ok(Applied::AccountsChanged { version });
         }
     }
-    let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED_WORK)
-    else {
-        return apply_request(txn, entry, request, limits);
+    let parts = match request.command.budgeted_parts() {
+        Some(parts) if rules >= rules::BOUNDED_WORK => parts,
+        Some(_) | None => return apply_request(txn, entry, request, limits),
     };
     txn.savepoint()?;
     let steps = limits.steps + parts * limits.steps_per_part;
@@ -309,8 +309,9 @@ impl State<'_, '_> {
         }
         match &request.command {
             Command::Put { key, value, content_type, lifetime, conditions, prev } => {
-                let (value, content_type, lifetime) =
-                    (value.clone(), content_type.clone(), *lifetime);
+                let value = value.clone();
+                let content_type = content_type.clone();
+                let lifetime = *lifetime;
                 self.put(key, &Content { value, content_type, lifetime }, conditions, *prev)
             }
             Command::Delete { key, conditions, prev } => self.delete(key, conditions, *prev),
@@ -399,7 +400,7 @@ impl State<'_, '_> {
                 return Ok(Applied::TooMany { actual });
             }
         }
-        let (deleted, _) = self.delete_keys(range, None)?;
+        let deleted = self.delete_keys(range, None)?.count;
         Ok(Applied::Deleted { deleted, revision: self.store_revision(), prev: None })
     }
 
@@ -446,5 +447,8 @@ fn refused(
 ) -> Result<Option<Applied>, StoreError> {
     let current = current.map(|current| current.record(key)).transpose()?;
     let current = current.map(|record| record.mod_revision);
-    Ok((!conditions.hold(current)).then_some(Applied::ConditionFailed { current }))
+    if conditions.hold(current) {
+        return Ok(None);
+    }
+    Ok(Some(Applied::ConditionFailed { current }))
 }

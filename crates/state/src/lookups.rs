@@ -45,16 +45,21 @@ fn read(probe: &Probe<'_>, key: &[u8]) {
 impl Request {
     /// Probes the pages that applying this request at `now_ms` is likely to read.
     pub fn probe(&self, probe: &Probe<'_>, now_ms: u64, limits: &Limits) {
-        if let Some(idempotency) = self.idempotency.as_ref().filter(|_| probe.sample_key()) {
+        if let Some(idempotency) = &self.idempotency
+            && probe.sample_key()
+        {
             probe.get(Tree::Session, &outcome_key(&scoped(self.owner.as_ref(), &idempotency.key)));
         }
-        let (budget, header) = (DeleteBudget::new(limits), header_len(self.wall_ms));
+        let budget = DeleteBudget::new(limits);
+        let header = header_len(self.wall_ms);
         let mut lookups = Lookups { probe, budget, header };
         match &self.command {
             Command::Put { key, value, content_type, .. } => {
                 lookups.write(key, Some(content_type.len() + value.len()));
             }
-            Command::Delete { key, .. } => drop(lookups.write(key, None)),
+            Command::Delete { key, .. } => {
+                lookups.write(key, None);
+            }
             Command::Touch { key, .. } => read(probe, key),
             Command::DeleteRange { range } => lookups.delete_range(range),
             Command::Revoke { id } => lookups.revoke(*id),
@@ -92,7 +97,10 @@ struct Lookups<'a> {
 impl Lookups<'_> {
     /// A put of `len` bytes of content, or a delete. Returns the old record's length, if it is known.
     fn write(&self, key: &[u8], len: Option<usize>) -> Option<usize> {
-        let probe = Some(self.probe).filter(|probe| probe.sample_key())?;
+        let probe = self.probe;
+        if !probe.sample_key() {
+            return None;
+        }
         probe.change(Tree::Kv, key, len.map(|len| self.header + len));
         let stored = probe.get(Tree::Kv, key);
         if stored.is_none() || len.is_none() {
@@ -111,8 +119,10 @@ impl Lookups<'_> {
 
     /// The events that a key's next event is linked to.
     fn link(&self, newest: EventId) -> Option<()> {
-        let is_recent = newest.0 > link_horizon(self.probe.snapshot().state());
-        let stored = is_recent.then(|| self.probe.get(Tree::History, &event_key(newest)))??;
+        if newest.0 <= link_horizon(self.probe.snapshot().state()) {
+            return None;
+        }
+        let stored = self.probe.get(Tree::History, &event_key(newest))?;
         let Ok(_) = Event::decode(&stored)?.link.next::<Infallible>(NOWHERE, |jump| {
             self.probe.get(Tree::History, &event_key(jump));
             Ok(NOWHERE)
@@ -157,10 +167,14 @@ impl Lookups<'_> {
 
     /// Takes both branches, because earlier entries may change the result of a comparison.
     fn txn(&mut self, txn: &Txn) {
-        txn.compares.iter().for_each(|it| self.read_range(&it.range, false, u64::MAX));
+        for compare in &txn.compares {
+            self.read_range(&compare.range, false, u64::MAX);
+        }
         for op in txn.then.iter().chain(&txn.otherwise) {
             match op {
-                Op::Put { key, content, .. } => drop(self.write(key, Some(content_len(content)))),
+                Op::Put { key, content, .. } => {
+                    self.write(key, Some(content_len(content)));
+                }
                 Op::Increment(increment) => {
                     self.write(&increment.key, Some(crate::Increment::VALUE_MAX));
                 }
@@ -196,7 +210,8 @@ impl Lookups<'_> {
     }
 
     fn expire(&mut self, queue: Queue, now_ms: u64, most: usize) {
-        let (bounds, mut left) = (queue.between(0, now_ms), 1..most);
+        let bounds = queue.between(0, now_ms);
+        let mut left = 1..most;
         self.probe.scan(Tree::Ttl, as_slices(&bounds), false, |due, _, _| {
             match expiry::decode(due).map(|(_, expiring)| expiring) {
                 Some(Expiring::Key(key)) if !self.delete(key) => return false,

@@ -22,7 +22,9 @@ impl Seed<'_> {
     /// Adds the item to a database that is at `revision`, and that no log belongs to yet.
     pub fn write(&self, txn: &mut Txn<'_>, revision: u64) -> Result<(), StoreError> {
         let db = txn.state_mut();
-        (db.revision, db.compact_revision, db.rules) = (revision, revision, RULES);
+        db.revision = revision;
+        db.compact_revision = revision;
+        db.rules = RULES;
         let mut state = State::without_request(txn, revision, &Limits::PRODUCTION)?;
         match self {
             Self::Key(key, record) => {

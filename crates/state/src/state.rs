@@ -97,7 +97,8 @@ impl<'t, 'd> State<'t, 'd> {
         limits: &'t Limits,
     ) -> Result<Self, StoreError> {
         let now_ms = txn.state().time_ms;
-        let (deletions, budget) = (Deletions::read(txn)?, DeleteBudget::new(limits));
+        let deletions = Deletions::read(txn)?;
+        let budget = DeleteBudget::new(limits);
         Ok(Self {
             txn,
             revision,
@@ -233,8 +234,10 @@ impl<'t, 'd> State<'t, 'd> {
         prev: bool,
     ) -> Result<Written, StoreError> {
         let old = current.map(|current| current.record(key)).transpose()?;
-        let before = current.filter(|_| prev || keep.value);
-        let before = before.map(|current| self.whole(key, current)).transpose()?;
+        let before = match current {
+            Some(current) if prev || keep.value => Some(self.whole(key, current)?),
+            Some(_) | None => None,
+        };
         let (value, content_type) = match &before {
             Some(before) if keep.value => (&before.value, &before.content_type),
             Some(_) | None => (&content.value, &content.content_type),
@@ -297,7 +300,7 @@ impl<'t, 'd> State<'t, 'd> {
             version: record.version,
             lease,
             ttl_ms,
-            prev: before.filter(|_| prev),
+            prev: if prev { before } else { None },
         })
     }
 

@@ -96,10 +96,10 @@ pub(super) fn probe_history(probe: &Probe<'_>, sweep: &Sweep, limits: &Limits) {
     });
     let replaced = trim.replaced.iter().map(|key| (Tree::Replaced, key));
     let deleted = trim.deleted.iter().map(|(key, _)| (Tree::Deleted, key));
-    for (tree, key) in
-        replaced.chain(deleted).step_by(stride).filter(|_| is_sampling || probe.sample_key())
-    {
-        probe.get(tree, key);
+    for (tree, key) in replaced.chain(deleted).step_by(stride) {
+        if is_sampling || probe.sample_key() {
+            probe.get(tree, key);
+        }
     }
 }
 
@@ -190,8 +190,8 @@ pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, S
     if has_event_before(snapshot, surplus_end(state, snapshot.entries(Tree::History), &limits))? {
         return Ok(true);
     }
-    let (idempotency_count, idempotency_bytes) =
-        (slack(sweep.idempotency_count), slack(sweep.idempotency_bytes));
+    let idempotency_count = slack(sweep.idempotency_count);
+    let idempotency_bytes = slack(sweep.idempotency_bytes);
     let limits = Sweep { idempotency_count, idempotency_bytes, ..*sweep };
     if retention::has_surplus(snapshot, now_ms, &limits)? {
         return Ok(true);

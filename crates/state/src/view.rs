@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::command::KeyRange;
 use super::deletions::Deletions;
-use super::history::changed_keys::ChangedKeys;
+use super::history::changed_keys::{ChangedKeys, Comparison};
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::keys::range::Range;
 use super::leases::claims::{self, Claim};
@@ -18,8 +18,8 @@ use super::trees::{Budgeted, as_slices, corrupt, prefix_bounds};
 use raft::types::{Index, Rules};
 use store::{Arena, Snapshot, Steps, StoreError, Tree};
 
-/// The state at one revision. It is cheap to clone. It keeps the pages of its snapshot in use, so
-/// drop it at the end of the request.
+/// The state at one revision. It is cheap to clone. While it exists, no page of its snapshot can be
+/// reused, so memory and the file grow with every write. Drop it at the end of the request.
 #[derive(Debug)]
 pub struct View {
     pub(super) snapshot: Arc<Snapshot>,
@@ -146,7 +146,7 @@ impl View {
         let Some(bytes) = self.stored(Tree::Kv, key)? else { return Ok(None) };
         let record = decode(key, bytes)?;
         let is_deleted = Deletions::of(&self.snapshot)?.find(key, &record).is_some();
-        Ok((!is_deleted).then_some(record))
+        Ok(if is_deleted { None } else { Some(record) })
     }
 
     /// Returns the value of a key without a copy, if all of it is in pages of its own.
@@ -176,7 +176,7 @@ impl View {
         mut visit: impl FnMut(Item<'_>) -> bool,
     ) -> Result<(), StoreError> {
         let source = &mut Budgeted::unlimited(&self.snapshot);
-        deletions.visit_at(source, &range.keys(), (revision, range.reverse), |key, record| {
+        deletions.visit_at(source, &range.keys(), revision, range.reverse, |key, record| {
             Ok(visit(Item { key, record }))
         })
     }
@@ -245,7 +245,10 @@ impl View {
             return Ok(None);
         };
         let (written, last) = oldest.into_inner();
-        Ok((written <= revision && !self.is_imported(written)?).then_some(last))
+        if written > revision || self.is_imported(written)? {
+            return Ok(None);
+        }
+        Ok(Some(last))
     }
 
     /// Returns the record of a key as it was after `revision`. The caller has checked the revision
@@ -270,12 +273,15 @@ impl View {
             return self.scan(range, visit);
         }
         let history = History::new(&self.snapshot)?;
+        let comparison = Comparison { applied: self.applied(), past_revision: revision };
         let mut rest = Some(range.clone());
         while let Some(range) = rest {
-            let (known, next) = changed.split(&history, (self.applied(), revision), &range)?;
+            let (known, next) = changed.split(&history, comparison, &range)?;
             let keys = changed.within(&known);
-            let goes_on = self.scan_changed(&history, &known, revision, keys, &mut visit)?;
-            rest = next.filter(|_| goes_on);
+            if !self.scan_changed(&history, &known, revision, keys, &mut visit)? {
+                break;
+            }
+            rest = next;
         }
         Ok(())
     }
@@ -296,22 +302,22 @@ impl View {
         let is_before =
             |one: &[u8], other: &[u8]| if range.reverse { one > other } else { one < other };
         let mut due = changed.next();
-        let (mut error, mut going) = (None, true);
-        let mut then = |key: &[u8], visit: &mut dyn FnMut(Item<'_>) -> bool| match history.at(
-            key,
-            revision,
-            &Arena::default(),
-        ) {
-            Ok(Some(record)) => visit(Item { key, record }),
-            Ok(None) => true,
-            Err(wrong) => {
-                error = Some(wrong);
-                false
+        let mut error = None;
+        let mut going = true;
+        let mut visit_past = |key: &[u8], visit: &mut dyn FnMut(Item<'_>) -> bool| {
+            let arena = Arena::default();
+            match history.at(key, revision, &arena) {
+                Ok(Some(record)) => visit(Item { key, record }),
+                Ok(None) => true,
+                Err(wrong) => {
+                    error = Some(wrong);
+                    false
+                }
             }
         };
         self.scan_without(history.deletions(), revision, range, |item| {
             while let Some(key) = due.filter(|key| is_before(key, item.key)) {
-                going = then(key, &mut visit);
+                going = visit_past(key, &mut visit);
                 due = changed.next();
                 if !going {
                     return false;
@@ -319,14 +325,14 @@ impl View {
             }
             going = if due == Some(item.key) {
                 due = changed.next();
-                then(item.key, &mut visit)
+                visit_past(item.key, &mut visit)
             } else {
                 visit(item)
             };
             going
         })?;
         while going && let Some(key) = due {
-            going = then(key, &mut visit);
+            going = visit_past(key, &mut visit);
             due = changed.next();
         }
         error.map_or(Ok(going), Err)
@@ -370,13 +376,15 @@ impl View {
         (most, bytes): (usize, usize),
         admit: impl FnMut(usize) -> bool,
     ) -> Result<(Vec<Change>, bool), StoreError> {
-        History::new(&self.snapshot)?.of(key, before, (most, bytes), admit)
+        History::new(&self.snapshot)?.of(key, before, most, bytes, admit)
     }
 
     pub fn lease(&self, id: u64) -> Result<Option<LeaseView>, StoreError> {
         let deletions = Deletions::of(&self.snapshot)?;
         let stored = self.stored(Tree::Meta, &leases::lease_key(id))?;
-        let stored = stored.filter(|_| !deletions.has_lease(id));
+        if deletions.has_lease(id) {
+            return Ok(None);
+        }
         stored.map(|bytes| self.lease_of(&deletions, id, bytes)).transpose()
     }
 
@@ -390,11 +398,18 @@ impl View {
         Ok(self.stored_lease(id)?.map(|lease| lease.left_ms(self.time_ms)))
     }
 
-    /// Whether a lease is hidden from a caller with this [`super::Request::lease_scope`].
+    /// Whether a lease is hidden from a caller with this [`super::Request::lease_scope`]. A lease
+    /// that cannot be read counts as hidden.
     #[must_use]
     pub fn is_foreign(&self, id: u64, scope: Option<&Bytes>) -> bool {
-        scope.is_some()
-            && !self.stored_lease(id).is_ok_and(|it| it.is_none_or(|it| it.belongs_to(scope)))
+        if scope.is_none() {
+            return false;
+        }
+        match self.stored_lease(id) {
+            Ok(Some(lease)) => !lease.belongs_to(scope),
+            Ok(None) => false,
+            Err(_) => true,
+        }
     }
 
     fn stored_lease(&self, id: u64) -> Result<Option<Lease>, StoreError> {
@@ -413,7 +428,8 @@ impl View {
         let end = prefix_bounds(&MetaPrefix::Lease.bytes()).1;
         let bounds = (Bound::Excluded(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
-        let (mut found, deletions) = (Vec::new(), Deletions::of(&self.snapshot)?);
+        let mut found = Vec::new();
+        let deletions = Deletions::of(&self.snapshot)?;
         while found.len() < most
             && let Some((stored_key, bytes)) = scan.next()?
         {
@@ -462,9 +478,11 @@ impl View {
         let bounds = (Bound::Included(claims::lease_lock_key(id, from)), prefix_bounds(&prefix).1);
         let (low, high) = as_slices(&bounds);
         let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
-        while let Some((stored_key, _)) = scan.next()?
-            && visit(stored_key.get(prefix.len()..).unwrap_or_default())
-        {}
+        while let Some((stored_key, _)) = scan.next()? {
+            if !visit(stored_key.get(prefix.len()..).unwrap_or_default()) {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -473,8 +491,11 @@ impl View {
         let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| corrupt("lock"));
         let held = self.stored(Tree::Meta, &claims::lock_key(name))?;
         let deletions = Deletions::of(&self.snapshot)?;
-        let holder = held.map(claim).transpose()?.filter(|it| !deletions.has_claim(it));
-        let Some(holder) = holder else { return Ok(None) };
+        let Some(held) = held else { return Ok(None) };
+        let holder = claim(held)?;
+        if deletions.has_claim(&holder) {
+            return Ok(None);
+        }
         let bounds = prefix_bounds(&claims::queue_prefix(name));
         let (low, high) = as_slices(&bounds);
         let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
@@ -504,7 +525,7 @@ impl View {
             let claim = Claim::decode(bytes).ok_or_else(|| corrupt("lock"))?;
             if claim.ticket == ticket {
                 let has_ended = Deletions::of(&self.snapshot)?.has_claim(&claim);
-                return Ok((!has_ended).then_some(claim));
+                return Ok(if has_ended { None } else { Some(claim) });
             }
         }
         Ok(None)
@@ -516,7 +537,8 @@ impl View {
         let end = prefix_bounds(&MetaPrefix::LockHolder.bytes()).1;
         let bounds = (Bound::Included(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
-        let (mut found, deletions) = (Vec::new(), Deletions::of(&self.snapshot)?);
+        let mut found = Vec::new();
+        let deletions = Deletions::of(&self.snapshot)?;
         while found.len() < most
             && let Some((stored_key, bytes)) = scan.next()?
         {

@@ -149,7 +149,9 @@ impl Deletion {
                 }
                 Part::Lease { id, next } => {
                     bytes.extend(id.to_le_bytes());
-                    next.iter().for_each(|next| key(&mut bytes, next));
+                    if let Some(next) = next {
+                        key(&mut bytes, next);
+                    }
                 }
             }
         }
@@ -160,11 +162,16 @@ impl Deletion {
         let revision = u64::from_be_bytes(stored_key.get(1..)?.try_into().ok()?);
         let stored = Bytes::copy_from_slice(stored);
         let mut rest = stored.clone();
-        let (removed, wall_ms) = (rest.try_get_u32_le().ok()?, rest.try_get_u64_le().ok()?);
+        let removed = rest.try_get_u32_le().ok()?;
+        let wall_ms = rest.try_get_u64_le().ok()?;
         let mut caller = None;
         if rest.first() == Some(&CALLER) {
             rest.advance(1);
-            caller = Some(short_key(&mut rest).filter(|it| (1..=CALLER_MAX).contains(&it.len()))?);
+            let name = short_key(&mut rest)?;
+            if !(1..=CALLER_MAX).contains(&name.len()) {
+                return None;
+            }
+            caller = Some(name);
         }
         let mut parts = Vec::new();
         while let Ok(kind) = rest.try_get_u8() {
@@ -201,8 +208,24 @@ pub(crate) fn is_deletion(stored_key: &[u8], stored: &[u8]) -> bool {
     Deletion::decode(stored_key, stored).is_some()
 }
 
-/// The index of a deletion in [`Deletions`], and of a part within it.
-pub(crate) type Place = (usize, usize);
+/// Identifies a range or lease in [`Deletions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    /// The index of the deletion.
+    deletion: usize,
+    /// The index in [`Deletion::parts`].
+    part: usize,
+}
+
+/// A range or lease of an unfinished deletion.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingPart<'a> {
+    /// The revision of the deletion.
+    revision: u64,
+    pub(crate) part: &'a Part,
+    /// The number of keys that are still to be removed, or [`UNCOUNTED`].
+    left: u64,
+}
 
 /// All unfinished deletions, in the order of their revisions. [`Tree::Kv`] still has keys that
 /// they deleted.
@@ -242,7 +265,7 @@ impl Deletions {
         let newer = self.0.iter().enumerate().skip(first);
         newer.into_iter().find_map(|(nth, deletion)| {
             let part = deletion.parts.iter().position(|(part, _)| part.covers(key, record))?;
-            Some((nth, part))
+            Some(Place { deletion: nth, part })
         })
     }
 
@@ -252,8 +275,8 @@ impl Deletions {
         self.find(key, record).map(|place| self.revision(place))
     }
 
-    pub(crate) fn revision(&self, (nth, _): Place) -> u64 {
-        self.0[nth].revision
+    pub(crate) fn revision(&self, place: Place) -> u64 {
+        self.0[place.deletion].revision
     }
 
     /// The wall-clock time of the deletion at this revision; 0: unknown.
@@ -262,14 +285,26 @@ impl Deletions {
         found.map_or(0, |deletion| deletion.wall_ms)
     }
 
-    pub(crate) fn cause(&self, (nth, part): Place) -> Cause<'_> {
-        let Deletion { wall_ms, caller, parts, .. } = &self.0[nth];
-        Cause::new(parts[part].0.reason(), *wall_ms, caller.as_deref())
+    pub(crate) fn cause(&self, place: Place) -> Cause<'_> {
+        let Deletion { wall_ms, caller, parts, .. } = &self.0[place.deletion];
+        let (part, _) = &parts[place.part];
+        Cause::new(part.reason(), *wall_ms, caller.as_deref())
     }
 
-    /// Each range and lease, with the revision of its deletion and the number of its keys.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = (u64, &Part, u64)> {
-        self.0.iter().flat_map(|it| it.parts.iter().map(|(part, left)| (it.revision, part, *left)))
+    /// Each range and lease, oldest first.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = PendingPart<'_>> {
+        self.0.iter().flat_map(|deletion| {
+            deletion.parts.iter().map(|(part, left)| PendingPart {
+                revision: deletion.revision,
+                part,
+                left: *left,
+            })
+        })
+    }
+
+    /// The ranges and leases that were deleted up to and including `revision`.
+    fn parts_up_to(&self, revision: u64) -> impl Iterator<Item = PendingPart<'_>> {
+        self.parts().take_while(move |pending| pending.revision <= revision)
     }
 
     /// The number of ranges and leases.
@@ -289,17 +324,17 @@ impl Deletions {
 
     /// Whether keys of a lease with this id await removal.
     pub(crate) fn has_keys_of(&self, lease: u64) -> bool {
-        self.parts().any(|(_, part, _)| matches!(part, Part::Lease { id, .. } if *id == lease))
+        self.parts().any(|it| matches!(it.part, Part::Lease { id, .. } if *id == lease))
     }
 
     /// Has this lease ended before rules 6, so that its id is still taken?
     pub(crate) fn has_lease(&self, id: u64) -> bool {
-        self.parts().any(|(_, part, _)| *part == Part::Lease { id, next: None })
+        self.parts().any(|it| *it.part == Part::Lease { id, next: None })
     }
 
     /// Has the lease of this claim ended? A lease with very many locks leaves some to the sweeps.
     pub(crate) fn has_claim(&self, claim: &Claim) -> bool {
-        self.parts().any(|(revision, part, _)| {
+        self.parts().any(|PendingPart { revision, part, .. }| {
             matches!(part, Part::Lease { id, next: Some(_) } if *id == claim.lease)
                 && claim.ticket < revision
         })

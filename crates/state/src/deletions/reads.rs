@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Deletions, PIECE, Part, Place, UNCOUNTED};
+use super::{Deletions, PIECE, Part, PendingPart, Place, UNCOUNTED};
 use crate::command::KeyRange;
 use crate::leases::{attached_key, attached_prefix};
 use crate::record::{Record, decode};
@@ -73,7 +73,12 @@ fn visit_attached(
             }
         }
         let Some(last) = keys.pop() else { return Ok(true) };
-        *(if reverse { &mut bounds.1 } else { &mut bounds.0 }) = Bound::Excluded(last);
+        let (low, high) = &mut bounds;
+        if reverse {
+            *high = Bound::Excluded(last);
+        } else {
+            *low = Bound::Excluded(last);
+        }
     }
 }
 
@@ -111,7 +116,7 @@ impl Part {
             return Ok(Some(left));
         }
         let covered = self.count(source, range)?;
-        Ok((covered == 0 || self.owns_all(left, source)?).then_some(covered))
+        if covered == 0 || self.owns_all(left, source)? { Ok(Some(covered)) } else { Ok(None) }
     }
 }
 
@@ -143,8 +148,9 @@ impl Deletions {
         revision: u64,
     ) -> Result<Vec<Segment>, StoreError> {
         source.charge(self.len() / PARTS_PER_STEP)?;
-        let (mut starts, mut empty) = (BTreeMap::from([(range.start.clone(), 0)]), Vec::new());
-        for (at, part, left) in self.parts().take_while(|(at, ..)| *at <= revision) {
+        let mut starts = BTreeMap::from([(range.start.clone(), 0)]);
+        let mut empty = Vec::new();
+        for PendingPart { revision: at, part, left } in self.parts_up_to(revision) {
             let Part::Range(deleted) = part else { continue };
             if !deleted.overlaps(range) {
                 continue;
@@ -157,7 +163,9 @@ impl Deletions {
                 paint(&mut starts, &deleted.common(range), at);
             }
         }
-        empty.iter().for_each(|deleted| paint(&mut starts, deleted, ALL_DELETED));
+        for deleted in &empty {
+            paint(&mut starts, deleted, ALL_DELETED);
+        }
         let ends = starts.keys().skip(1).cloned().map(Some).chain([range.end.clone()]);
         let segments = starts.iter().zip(ends).map(|((start, deleted_at), end)| Segment {
             range: KeyRange { start: start.clone(), end },
@@ -173,7 +181,7 @@ impl Deletions {
         revision: u64,
     ) -> Result<BTreeMap<u64, u64>, StoreError> {
         let mut ended = BTreeMap::new();
-        for (at, part, _) in self.parts().take_while(|(at, ..)| *at <= revision) {
+        for PendingPart { revision: at, part, .. } in self.parts_up_to(revision) {
             if let Part::Lease { id, .. } = part {
                 source.charge(INSERT_STEPS)?;
                 ended.insert(*id, at);
@@ -190,7 +198,7 @@ impl Deletions {
         range: &KeyRange,
         visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, E>,
     ) -> Result<(), E> {
-        self.visit_at(source, range, (u64::MAX, false), visit)
+        self.visit_at(source, range, u64::MAX, false, visit)
     }
 
     /// Like [`Deletions::visit`], without the keys deleted up to `revision`, and in any direction.
@@ -198,7 +206,8 @@ impl Deletions {
         &self,
         source: &mut impl Source,
         range: &KeyRange,
-        (revision, reverse): (u64, bool),
+        revision: u64,
+        reverse: bool,
         mut visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, E>,
     ) -> Result<(), E> {
         if self.is_empty() || range.only_key().is_some() {
@@ -246,7 +255,7 @@ impl Deletions {
         }
         source.charge(self.len() / PARTS_PER_STEP)?;
         let mut count = source.count_pairs(Tree::Kv, range.bounds())?;
-        for (_, part, left) in self.parts().take_while(|(at, ..)| *at <= revision) {
+        for PendingPart { part, left, .. } in self.parts_up_to(revision) {
             match part.left_in(left, source, range)? {
                 Some(left) => count = count.saturating_sub(left),
                 None => return self.count_records(source, range, revision),
@@ -262,7 +271,8 @@ impl Deletions {
         range: &KeyRange,
         revision: u64,
     ) -> Result<u64, StoreError> {
-        let (leases, mut count) = (self.ended_leases(source, revision)?, 0);
+        let leases = self.ended_leases(source, revision)?;
+        let mut count = 0;
         for segment in self.segments(source, range, revision)? {
             if segment.deleted_at == 0 && leases.is_empty() {
                 count += source.count_pairs(Tree::Kv, segment.range.bounds())?;
@@ -290,7 +300,7 @@ impl Deletions {
 
     /// How many keys are left of each lease that had this id.
     fn earlier_leases(&self, lease: u64) -> impl Iterator<Item = u64> {
-        self.parts().filter_map(move |(_, part, left)| {
+        self.parts().filter_map(move |PendingPart { part, left, .. }| {
             matches!(part, Part::Lease { id, .. } if *id == lease).then_some(left)
         })
     }
@@ -337,7 +347,8 @@ impl Deletions {
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> Result<(), StoreError> {
         let leases = self.ended_leases(source, u64::MAX)?;
-        let (prefix, mut goes_on) = (attached_prefix(lease), true);
+        let prefix = attached_prefix(lease);
+        let mut goes_on = true;
         for segment in self.segments(source, range, u64::MAX)? {
             if segment.deleted_at == 0 && !leases.contains_key(&lease) {
                 let bounds = attached_bounds(lease, &segment.range);
@@ -361,8 +372,8 @@ impl Deletions {
     pub(crate) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
         let first = self.0.partition_point(|deletion| deletion.revision <= revision);
         self.0.iter().enumerate().skip(first).map(|(nth, deletion)| {
-            let parts = deletion.parts.iter().enumerate().map(|(place, (part, left))| Unfinished {
-                place: (nth, place),
+            let parts = deletion.parts.iter().enumerate().map(|(index, (part, left))| Unfinished {
+                place: Place { deletion: nth, part: index },
                 part: part.clone(),
                 left: *left,
             });

@@ -15,21 +15,29 @@ use crate::state::{Current, State};
 use crate::trees::{as_slices, corrupt, prefix_bounds};
 use store::{StoreError, Tree};
 
+/// The result of deleting a range.
+#[derive(Default)]
+pub(crate) struct DeletedKeys {
+    pub(crate) count: u64,
+    /// The previous records that fit in the response, if they were requested.
+    pub(crate) prev: Vec<(Bytes, OwnedRecord)>,
+}
+
 impl State<'_, '_> {
-    /// Deletes a range. Returns the number of keys and, if requested, the previous records that fit
-    /// in the response.
+    /// Deletes a range. With `answers`, it also collects the previous records.
     pub(crate) fn delete_keys(
         &mut self,
         range: &KeyRange,
-        answers: Option<&mut Answers>,
-    ) -> Result<(u64, Vec<(Bytes, OwnedRecord)>), StoreError> {
+        mut answers: Option<&mut Answers>,
+    ) -> Result<DeletedKeys, StoreError> {
         if range.is_empty() {
-            return Ok((0, Vec::new()));
+            return Ok(DeletedKeys::default());
         }
         if self.defers() && !self.has_budget_for(range)? {
             return self.delete_later(range, answers);
         }
-        let (mut answers, mut deleted, mut before) = (answers, 0, Vec::new());
+        let mut deleted = 0;
+        let mut before = Vec::new();
         loop {
             // The previous piece is deleted, so the next one begins at the start of the range.
             let mut keys = Vec::new();
@@ -38,7 +46,7 @@ impl State<'_, '_> {
                 keys.len() < PIECE
             })?;
             if keys.is_empty() {
-                return Ok((deleted, before));
+                return Ok(DeletedKeys { count: deleted, prev: before });
             }
             for key in keys {
                 let Some(current) = self.current(&key)? else { continue };
@@ -58,7 +66,8 @@ impl State<'_, '_> {
         {
             return Ok(false);
         }
-        let (mut budget, mut fits) = (self.budget, true);
+        let mut budget = self.budget;
+        let mut fits = true;
         self.txn.visit_sizes(Tree::Kv, range.bounds(), |_, len| {
             fits = budget.take(len);
             fits
@@ -72,12 +81,12 @@ impl State<'_, '_> {
         Ok(fits)
     }
 
-    /// Defers the deletion of a range. Returns the key count and the first previous records.
+    /// Defers the deletion of a range.
     fn delete_later(
         &mut self,
         range: &KeyRange,
         answers: Option<&mut Answers>,
-    ) -> Result<(u64, Vec<(Bytes, OwnedRecord)>), StoreError> {
+    ) -> Result<DeletedKeys, StoreError> {
         let mut before = Vec::new();
         if let Some(answers) = answers {
             self.deletions.visit::<StoreError>(self.txn, range, |key, record| {
@@ -101,7 +110,7 @@ impl State<'_, '_> {
         if deleted > 0 && !self.is_bounded() {
             self.defer(Part::Range(range.clone()), deleted);
         }
-        Ok((deleted, before))
+        Ok(DeletedKeys { count: deleted, prev: before })
     }
 
     /// Defers a range, merging it with the previous one if they are adjacent.
@@ -109,14 +118,13 @@ impl State<'_, '_> {
         let revision = self.revision;
         let own = self.deletions.0.last_mut().filter(|last| last.revision == revision);
         if let Some(own) = own {
-            let joined = match own.parts.last() {
-                Some((Part::Range(last), left)) => last.join(&range).map(|both| (both, *left)),
-                Some(_) | None => None,
-            };
-            if let Some((both, left)) = joined {
+            if let Some(&(Part::Range(ref last), left)) = own.parts.last()
+                && let Some(both) = last.join(&range)
+            {
                 own.parts.pop();
                 self.txn.state_mut().deleted_keys -= left;
-                (range, count) = (both, count + left);
+                range = both;
+                count += left;
             }
         } else if self.deletions.len() >= self.limits.unfinished {
             // Every entry and every read decodes all unfinished deletions.
@@ -134,7 +142,8 @@ impl State<'_, '_> {
         if count > 0 {
             state.revision = self.revision;
         }
-        let (revision, wall_ms) = (self.revision, self.wall_ms);
+        let revision = self.revision;
+        let wall_ms = self.wall_ms;
         let deletions = &mut self.deletions.0;
         match deletions.last_mut() {
             Some(last) if last.revision == revision => last.parts.push((part, count)),
@@ -183,8 +192,10 @@ impl State<'_, '_> {
     /// Revokes a lease: deletes its keys and releases its locks. Returns the number of keys, or
     /// `None` if the lease does not exist or is already revoked.
     pub(crate) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
-        let lease = self.any_lease(id)?.filter(|_| !self.deletions.has_lease(id));
-        let Some(lease) = lease else { return Ok(None) };
+        let Some(lease) = self.any_lease(id)? else { return Ok(None) };
+        if self.deletions.has_lease(id) {
+            return Ok(None);
+        }
         if !self.defers() || self.has_budget_for_lease(id)? {
             return self.end_lease(id, usize::MAX);
         }
@@ -199,7 +210,8 @@ impl State<'_, '_> {
         let counted = self.txn.within(self.limits.steps, |txn| deletions.count_lease(txn, id));
         let (left, deleted) = match counted {
             Err(StoreError::OverBudget) => (UNCOUNTED, deletions.lease_keys_at_most(self.txn, id)?),
-            counted => counted.map(|count| (count, count))?,
+            Err(error) => return Err(error),
+            Ok(count) => (count, count),
         };
         self.remove_lease_itself(id, &lease)?;
         self.release_claims(id, self.limits.delete_keys)?;
@@ -208,7 +220,8 @@ impl State<'_, '_> {
     }
 
     fn has_budget_for_lease(&mut self, id: u64) -> Result<bool, StoreError> {
-        let (prefix, mut budget) = (attached_prefix(id), self.budget);
+        let prefix = attached_prefix(id);
+        let mut budget = self.budget;
         for (attached, _) in self.collect_prefix(Tree::Meta, &prefix, budget.keys + 1)? {
             let key = attached.get(prefix.len()..).unwrap_or_default();
             let len = self.txn.size(Tree::Kv, key)?.unwrap_or(0);
@@ -228,15 +241,16 @@ impl State<'_, '_> {
     /// Physically removes a key whose deletion was deferred.
     pub(crate) fn remove_deleted(
         &mut self,
-        (nth, part): Place,
+        place: Place,
         key: &[u8],
         current: &Current,
     ) -> Result<(), StoreError> {
-        let deletion = &mut self.deletions.0[nth];
-        let (at, wall_ms) = ((deletion.revision, LATE + deletion.removed), deletion.wall_ms);
+        let deletion = &mut self.deletions.0[place.deletion];
+        let at = (deletion.revision, LATE + deletion.removed);
+        let wall_ms = deletion.wall_ms;
         let caller = deletion.caller.clone();
         deletion.removed += 1;
-        let (part, left) = &mut deletion.parts[part];
+        let (part, left) = &mut deletion.parts[place.part];
         if *left != UNCOUNTED {
             *left = left.saturating_sub(1);
             let state = self.txn.state_mut();
@@ -270,7 +284,9 @@ impl State<'_, '_> {
 
     /// Removes keys of the first range of a deletion. Returns whether none is left.
     fn remove_range(&mut self, nth: usize, range: &KeyRange) -> Result<bool, StoreError> {
-        let (mut budget, mut keys, mut fits) = (self.budget, Vec::new(), true);
+        let mut budget = self.budget;
+        let mut keys = Vec::new();
+        let mut fits = true;
         self.txn.visit_sizes(Tree::Kv, range.bounds(), |key, len| {
             fits = budget.take(len);
             if fits {

@@ -20,10 +20,17 @@ const OVERHEAD: usize = 64;
 #[derive(Clone, Debug)]
 pub struct ChangedKeys {
     max_bytes: usize,
-    /// The view's applied index and the past revision that the cache is valid for.
-    of: Option<(Index, u64)>,
+    valid_for: Option<Comparison>,
     keys: BTreeSet<Bytes>,
     has_more: bool,
+}
+
+/// The two states whose differences are cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Comparison {
+    /// The last entry in the view.
+    pub(crate) applied: Index,
+    pub(crate) past_revision: u64,
 }
 
 /// A generous limit, for scans that a slow client cannot prolong.
@@ -37,7 +44,7 @@ impl ChangedKeys {
     /// Limits the cache to about `max_bytes` bytes.
     #[must_use]
     pub fn with_capacity(max_bytes: usize) -> Self {
-        Self { max_bytes, of: None, keys: BTreeSet::new(), has_more: false }
+        Self { max_bytes, valid_for: None, keys: BTreeSet::new(), has_more: false }
     }
 
     /// The known keys of a range, in its direction.
@@ -48,7 +55,8 @@ impl ChangedKeys {
         } else {
             (range.start.as_ref().map(Vec::as_slice), Bound::Unbounded)
         };
-        let (mut keys, reverse) = (self.keys.range::<[u8], _>(bounds), range.reverse);
+        let mut keys = self.keys.range::<[u8], _>(bounds);
+        let reverse = range.reverse;
         let next = move || if reverse { keys.next_back() } else { keys.next() };
         std::iter::from_fn(next).map(|key| &key[..]).take_while(|key| range.contains(key))
     }
@@ -57,12 +65,14 @@ impl ChangedKeys {
     pub(crate) fn split(
         &mut self,
         history: &History<'_>,
-        of: (Index, u64),
+        comparison: Comparison,
         range: &Range,
     ) -> Result<(Range, Option<Range>), StoreError> {
-        if self.of != Some(of) || self.farthest(range).is_some_and(|key| is_behind(key, range)) {
-            self.read(history, of.1, range)?;
-            self.of = Some(of);
+        if self.valid_for != Some(comparison)
+            || self.farthest(range).is_some_and(|key| is_behind(key, range))
+        {
+            self.read(history, comparison.past_revision, range)?;
+            self.valid_for = Some(comparison);
         }
         let Some(last) = self.farthest(range).map(|key| key.to_vec()) else {
             return Ok((range.clone(), None));
@@ -80,8 +90,10 @@ impl ChangedKeys {
 
     /// The last cached key, if the cache is incomplete.
     fn farthest(&self, range: &Range) -> Option<&Bytes> {
-        let last = if range.reverse { self.keys.first() } else { self.keys.last() };
-        last.filter(|_| self.has_more)
+        if !self.has_more {
+            return None;
+        }
+        if range.reverse { self.keys.first() } else { self.keys.last() }
     }
 
     fn read(
@@ -91,13 +103,14 @@ impl ChangedKeys {
         range: &Range,
     ) -> Result<(), StoreError> {
         let mut bytes = 0;
-        (self.keys, self.has_more) = (BTreeSet::new(), false);
+        self.keys = BTreeSet::new();
+        self.has_more = false;
         history.each_after(revision, |_, event| {
             let is_beyond = |last: &Bytes| {
                 if range.reverse { event.key < &last[..] } else { event.key > &last[..] }
             };
-            let is_known = self.farthest(range).is_some_and(is_beyond);
-            if is_known || !range.contains(event.key) || self.keys.contains(event.key) {
+            let is_cut_off = self.farthest(range).is_some_and(is_beyond);
+            if is_cut_off || !range.contains(event.key) || self.keys.contains(event.key) {
                 return Ok(());
             }
             self.keys.insert(Bytes::copy_from_slice(event.key));

@@ -371,7 +371,8 @@ impl<'a> Event<'a> {
         let (reason, caller_len) =
             if caller.is_empty() { (reason, &[][..]) } else { (reason | NAMED, &caller_len[..]) };
         let len = u16::try_from(self.key.len()).expect("keys are short").to_le_bytes();
-        let (depth, jump) = (self.link.depth.to_le_bytes(), encode_event_id(self.link.jump));
+        let depth = self.link.depth.to_le_bytes();
+        let jump = encode_event_id(self.link.jump);
         let mut other = Vec::new();
         let before = match self.before {
             Before::Nothing => &[][..],
@@ -485,7 +486,8 @@ pub(crate) fn first_after<'a>(
     }
     loop {
         let event = event_at(at)?;
-        let (back, jump) = (event.back()?, event.link.jump);
+        let back = event.back()?;
+        let jump = event.link.jump;
         if event.key != key || back >= at || jump > back {
             return Err(corrupt("event"));
         }
@@ -501,7 +503,8 @@ pub(crate) fn first_after<'a>(
 
 /// The deletion of a key whose record is still in the tree.
 fn deleted(revision: u64, cause: Cause<'_>, key: &[u8], record: &Record<'_>) -> Change {
-    let (key, prev) = (Bytes::copy_from_slice(key), Some(record.to_owned()));
+    let key = Bytes::copy_from_slice(key);
+    let prev = Some(record.to_owned());
     let Cause { reason, wall_ms, .. } = cause;
     Change {
         revision,
@@ -513,6 +516,15 @@ fn deleted(revision: u64, cause: Cause<'_>, key: &[u8], record: &Record<'_>) -> 
         record: None,
         prev,
     }
+}
+
+/// A key at one point of the history.
+#[derive(Clone, Copy, Debug)]
+struct KeyState<'a> {
+    /// `None`: the key does not exist.
+    record: Option<Record<'a>>,
+    /// The event that led to this state. The history may have dropped it.
+    event: EventId,
 }
 
 /// Reads the history in a snapshot. Records and events that the store has to copy are kept in the
@@ -572,45 +584,45 @@ impl<'a> History<'a> {
         stored.and_then(Record::decode).map(Some).ok_or_else(|| corrupt("event"))
     }
 
-    /// The newest event of a key, which the history may have dropped, and the key's current record.
-    fn newest<'r>(
-        &self,
-        key: &[u8],
-        arena: &'r Arena,
-    ) -> Result<(EventId, Option<Record<'r>>), StoreError>
+    /// The state of a key after its newest event, ignoring deferred deletions.
+    fn newest<'r>(&self, key: &[u8], arena: &'r Arena) -> Result<KeyState<'r>, StoreError>
     where
         'a: 'r,
     {
         if let Some(stored) = self.stored(Tree::Kv, key, arena)? {
             let record = record::decode(key, stored)?;
-            return Ok((record.written_at(), Some(record)));
+            return Ok(KeyState { record: Some(record), event: record.written_at() });
         }
-        let deleted = self.stored(Tree::Deleted, key, arena)?;
-        let at = deleted.map(|bytes| decode_event_id(bytes).ok_or_else(|| corrupt("deleted key")));
-        Ok((at.transpose()?.unwrap_or(NOWHERE), None))
+        let event = match self.stored(Tree::Deleted, key, arena)? {
+            Some(bytes) => decode_event_id(bytes).ok_or_else(|| corrupt("deleted key"))?,
+            None => NOWHERE,
+        };
+        Ok(KeyState { record: None, event })
     }
 
-    /// The record of a key after all events up to `at`, and the event that wrote it. The history
-    /// may have dropped that event.
+    /// The state of a key after all events up to `at`.
     fn state_at<'r>(
         &self,
         key: &[u8],
         at: EventId,
         arena: &'r Arena,
-    ) -> Result<(Option<Record<'r>>, EventId), StoreError>
+    ) -> Result<KeyState<'r>, StoreError>
     where
         'a: 'r,
     {
-        let (newest, record) = self.newest(key, arena)?;
-        if let Some(deleted_at) = record.and_then(|record| self.deletions.deleted_at(key, &record))
+        let newest = self.newest(key, arena)?;
+        if let Some(record) = &newest.record
+            && let Some(deleted_at) = self.deletions.deleted_at(key, record)
             && deleted_at <= at.0
         {
-            return Ok((None, end_of(deleted_at)));
+            return Ok(KeyState { record: None, event: end_of(deleted_at) });
         }
         let after = at.max(end_of(self.snapshot.state().compact_revision));
-        match first_after(key, newest, after, |at| self.event(at, arena))? {
-            Some((at, next)) => Ok((self.before(at, &next, arena)?, next.back()?)),
-            None => Ok((record, newest)),
+        match first_after(key, newest.event, after, |at| self.event(at, arena))? {
+            Some((at, next)) => {
+                Ok(KeyState { record: self.before(at, &next, arena)?, event: next.back()? })
+            }
+            None => Ok(newest),
         }
     }
 
@@ -624,7 +636,7 @@ impl<'a> History<'a> {
     where
         'a: 'r,
     {
-        Ok(self.state_at(key, end_of(revision), arena)?.0)
+        Ok(self.state_at(key, end_of(revision), arena)?.record)
     }
 
     /// The revisions at which the key had the record that it had at the history's start, if it existed then.
@@ -634,7 +646,7 @@ impl<'a> History<'a> {
     ) -> Result<Option<RangeInclusive<u64>>, StoreError> {
         let arena = &Arena::default();
         let DbState { revision, compact_revision, .. } = *self.snapshot.state();
-        let (newest, current) = self.newest(key, arena)?;
+        let KeyState { record: current, event: newest } = self.newest(key, arena)?;
         let first = first_after(key, newest, end_of(compact_revision), |at| self.event(at, arena))?;
         let (record, replaced_at) = match first {
             Some((at, event)) => (self.before(at, &event, arena)?, Some(at.0)),
@@ -661,15 +673,16 @@ impl<'a> History<'a> {
         revision: u64,
         arena: &'r Arena,
     ) -> Result<Option<Cause<'r>>, StoreError> {
-        let (_, at) = self.state_at(key, end_of(revision), arena)?;
+        let at = self.state_at(key, end_of(revision), arena)?.event;
         if at.0 <= self.snapshot.state().compact_revision {
             return Ok(None);
         }
         if at != end_of(at.0) {
             return Ok(Some(self.event(at, arena)?.cause));
         }
-        let place = self.newest(key, arena)?.1.and_then(|record| self.deletions.find(key, &record));
-        Ok(place.map(|place| self.deletions.cause(place)))
+        // The last change is a deferred deletion, whose event is not written yet.
+        let Some(record) = self.newest(key, arena)?.record else { return Ok(None) };
+        Ok(self.deletions.find(key, &record).map(|place| self.deletions.cause(place)))
     }
 
     fn change(
@@ -705,26 +718,32 @@ impl<'a> History<'a> {
         let mut found = Found { changes: Vec::new(), looked: 0, weight: 0, at: from.clone() };
         let mut scan = self.scan_from(from.next);
         let mut unfinished = self.deletions.after(from.revision()).peekable();
+        // Returns `false` if the budget is used up first.
+        let mut read_deletions_before = |revision: u64, found: &mut Found| {
+            while let Some(deletion) = unfinished.next_if(|(at, _)| *at < revision) {
+                if !self.unfinished(&deletion, &wanted, budget, found)? {
+                    return Ok(false);
+                }
+            }
+            Ok::<_, StoreError>(true)
+        };
         loop {
             let arena = Arena::default();
             let mut piece = Vec::new();
             while piece.len() < PIECE
-                && let Some((found, stored)) = scan.next_in(&arena)?
+                && let Some((stored_key, stored)) = scan.next_in(&arena)?
             {
-                piece.push(decode(found, stored)?);
+                piece.push(decode(stored_key, stored)?);
             }
-            let is_end = piece.is_empty();
-            let next = piece.iter().zip(1..).map(Some).chain(is_end.then_some(None));
-            for event in next {
-                let revision = event.as_ref().map_or(u64::MAX, |((at, _), _)| at.0);
-                // Deferred deletions of earlier revisions come before this event.
-                while let Some(deletion) = unfinished.next_if(|(at, _)| *at < revision) {
-                    if !self.unfinished(&deletion, &wanted, budget, &mut found)? {
-                        return Ok((found.changes, found.at));
-                    }
+            if piece.is_empty() {
+                if read_deletions_before(u64::MAX, &mut found)? {
+                    found.at.reach(self.snapshot.state().revision.saturating_add(1));
                 }
-                let Some(((at, event), following)) = event else { break };
-                if !found.has_budget(at.0, budget) {
+                return Ok((found.changes, found.at));
+            }
+            for ((at, event), following) in piece.iter().zip(1..) {
+                // Deferred deletions of earlier revisions come before this event.
+                if !read_deletions_before(at.0, &mut found)? || !found.has_budget(at.0, budget) {
                     return Ok((found.changes, found.at));
                 }
                 if wanted(event.key) {
@@ -734,10 +753,6 @@ impl<'a> History<'a> {
                     found.push(self.change(*at, event, after.as_ref())?);
                 }
                 found.at.next = (at.0, at.1.saturating_add(1));
-            }
-            if is_end {
-                found.at.reach(self.snapshot.state().revision.saturating_add(1));
-                return Ok((found.changes, found.at));
             }
         }
     }
@@ -797,8 +812,8 @@ impl<'a> History<'a> {
         if let Some((at, next)) = later.iter().find(|(_, event)| event.key == key) {
             return self.before(*at, next, arena);
         }
-        let (after, last) = self.state_at(key, at, arena)?;
-        if last == at { Ok(after) } else { Err(corrupt("event")) }
+        let after = self.state_at(key, at, arena)?;
+        if after.event == at { Ok(after.record) } else { Err(corrupt("event")) }
     }
 
     /// Calls `visit` with each event after `revision`, oldest first.
@@ -825,13 +840,16 @@ impl<'a> History<'a> {
         &self,
         key: &[u8],
         before: u64,
-        (most, bytes): (usize, usize),
+        most: usize,
+        bytes: usize,
         mut admit: impl FnMut(usize) -> bool,
     ) -> Result<(Vec<Change>, bool), StoreError> {
-        let (mut changes, mut weight) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut weight = 0;
         let arena = &Arena::default();
-        let (mut after, mut at) = self.state_at(key, end_of(before.saturating_sub(1)), arena)?;
-        if let (_, Some(record)) = self.newest(key, arena)?
+        let KeyState { record: mut after, event: mut at } =
+            self.state_at(key, end_of(before.saturating_sub(1)), arena)?;
+        if let Some(record) = self.newest(key, arena)?.record
             && let Some(place) = self.deletions.find(key, &record)
             && at == end_of(self.deletions.revision(place))
             && at.0 > self.snapshot.state().compact_revision
@@ -842,7 +860,8 @@ impl<'a> History<'a> {
             let change = deleted(at.0, self.deletions.cause(place), key, &record);
             weight += change.weight();
             changes.push(change);
-            (after, at) = (Some(record), record.written_at());
+            after = Some(record);
+            at = record.written_at();
         }
         let gone = end_of(self.snapshot.state().compact_revision);
         while at > gone {
@@ -858,7 +877,8 @@ impl<'a> History<'a> {
             let change = self.change(at, &event, after.as_ref())?;
             weight += change.weight();
             changes.push(change);
-            (at, after) = (back, self.before(at, &event, arena)?);
+            after = self.before(at, &event, arena)?;
+            at = back;
         }
         Ok((changes, false))
     }

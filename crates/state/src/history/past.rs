@@ -117,9 +117,11 @@ impl View {
             end = (at, 0);
         }
         let deletions = history.deletions();
-        let unfinished = deletions.after(self.compact_revision()).map(|(at, _)| at);
-        stamps
-            .extend(unfinished.filter(|at| *at <= revision).map(|at| (at, deletions.wall_ms(at))));
+        for (at, _) in deletions.after(self.compact_revision()) {
+            if at <= revision {
+                stamps.insert(at, deletions.wall_ms(at));
+            }
+        }
         Ok(stamps.into_values().rev().take(REVISIONS).max().unwrap_or(0))
     }
 
@@ -230,7 +232,8 @@ impl View {
         reverse: bool,
         most: usize,
     ) -> Result<Vec<RevisionSummary>, StoreError> {
-        let (history, from) = (History::new(&self.snapshot)?, from.max(self.compact_revision()));
+        let history = History::new(&self.snapshot)?;
+        let from = from.max(self.compact_revision());
         let mut found = BTreeMap::<u64, RevisionSummary>::new();
         let [start, end] = [from, to.max(from)].map(|revision| event_key(end_of(revision)));
         let mut events = self.snapshot.scan(
@@ -261,7 +264,8 @@ impl View {
                 Kind::Delete => summary.deletes += 1,
             }
         }
-        let (deletions, source) = (history.deletions(), &mut Budgeted::unlimited(&self.snapshot));
+        let deletions = history.deletions();
+        let source = &mut Budgeted::unlimited(&self.snapshot);
         for (revision, parts) in deletions.after(from).take_while(|(at, _)| *at <= to) {
             for part in parts {
                 let mut left = part.left_in(deletions, source, range)?;

@@ -24,7 +24,7 @@ pub(crate) struct Cause<'a> {
 impl<'a> Cause<'a> {
     /// An expiry and the end of a lease have no caller, whichever entry caused them.
     pub(crate) fn new(reason: Reason, wall_ms: u64, caller: Option<&'a [u8]>) -> Self {
-        let caller = caller.filter(|_| reason == Reason::Request).unwrap_or_default();
+        let caller = if reason == Reason::Request { caller.unwrap_or_default() } else { &[] };
         Self { reason, wall_ms, caller }
     }
 

@@ -148,10 +148,12 @@ impl<'t> State<'t, '_> {
         let finds_owner = self.txn.state().rules >= OPERATOR_RETRIES && effective_owner.is_some();
         let other_right = match owner {
             Some(_) => Some(None),
-            None => finds_owner.then_some(effective_owner.as_ref()),
+            None if finds_owner => Some(effective_owner.as_ref()),
+            None => None,
         };
         let has_default = self.outcome_owner() != owner.as_ref();
-        other_right.into_iter().chain(has_default.then_some(owner.as_ref()))
+        let before_default = if has_default { Some(owner.as_ref()) } else { None };
+        other_right.into_iter().chain(before_default)
     }
 
     /// Stores the outcome of a request.

@@ -47,12 +47,14 @@ impl Queue {
 
     /// When its first outcome was stored.
     fn first_ms(&self, source: &mut impl Source) -> Result<Option<u64>, StoreError> {
-        let (bounds, mut first, mut time_ms) = (prefix_bounds(&self.prefix), None, None);
+        let bounds = prefix_bounds(&self.prefix);
+        let mut first = None;
         source.visit_pairs(Tree::Session, as_slices(&bounds), false, |_, name| {
             first = Some(outcome_key(name));
             false
         })?;
         let Some(at) = first else { return Ok(None) };
+        let mut time_ms = None;
         source.visit_pairs(Tree::Session, (Included(&at), Included(&at)), false, |_, stored| {
             time_ms = number(stored, 24);
             false
@@ -123,8 +125,8 @@ impl View {
         let Some(idempotency) = &request.idempotency else { return Ok(None) };
         // Sweeps begin beyond their slack, and need some time.
         let limit = quota.max(slack(slack(idempotency_bytes)));
-        let (actual, owner) =
-            (self.snapshot.state().session_bytes, request.outcome_owner(self.rules()));
+        let actual = self.snapshot.state().session_bytes;
+        let owner = request.outcome_owner(self.rules());
         if actual <= limit
             || self.rules() < rules::YOUNG_OUTCOMES
             || !request.command.returns_values()
@@ -140,9 +142,11 @@ impl View {
         let Some(own) = own else { return Ok(None) };
         let age_ms = own.first_ms(source)?.map_or(0, |first| self.time_ms().saturating_sub(first));
         // A leader that keeps much older outcomes has a higher `idempotency_bytes` than this node.
-        let is_young = age_ms < 2 * OUTCOME_MIN_MS;
+        if age_ms >= 2 * OUTCOME_MIN_MS {
+            return Ok(None);
+        }
         let wait_ms = OUTCOME_MIN_MS.saturating_sub(age_ms);
-        Ok(is_young.then_some(ExcessOutcomes { limit, actual, wait_ms }))
+        Ok(Some(ExcessOutcomes { limit, actual, wait_ms }))
     }
 }
 

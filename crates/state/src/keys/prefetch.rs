@@ -43,7 +43,8 @@ pub(crate) fn growing_groups<T>(mut entries: &[T]) -> impl Iterator<Item = &[T]>
     let mut len = PREFETCH_KEYS / 4;
     std::iter::from_fn(move || {
         let (group, rest) = entries.split_at(len.min(entries.len()));
-        (entries, len) = (rest, PREFETCH_KEYS.min(2 * len));
+        entries = rest;
+        len = PREFETCH_KEYS.min(2 * len);
         (!group.is_empty()).then_some(group)
     })
 }
@@ -58,15 +59,21 @@ pub(crate) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8
         return;
     }
     let horizon = link_horizon(txn.state());
-    let kept = |at: (u64, u32)| (at.0 > horizon).then(|| event_key(at));
-    let (mut newest, mut jumps) = (Vec::with_capacity(keys.len()), Vec::with_capacity(keys.len()));
+    let mut newest = Vec::with_capacity(keys.len());
+    let mut jumps = Vec::with_capacity(keys.len());
     txn.prefetch(Tree::Kv, &keys, |stored| {
-        newest.extend(Record::decode(stored).and_then(|record| kept(record.written_at())));
+        if let Some(record) = Record::decode(stored)
+            && record.written_at().0 > horizon
+        {
+            newest.push(event_key(record.written_at()));
+        }
     });
     txn.prefetch(Tree::History, &newest, |stored| {
         let Some(event) = Event::decode(stored) else { return };
         let Ok(_) = event.link.next::<Infallible>(NOWHERE, |jump| {
-            jumps.extend(kept(jump));
+            if jump.0 > horizon {
+                jumps.push(event_key(jump));
+            }
             Ok(NOWHERE)
         });
     });

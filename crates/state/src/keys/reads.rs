@@ -62,7 +62,8 @@ impl<'a> Picker<'a> {
     }
 
     fn keep_first(&mut self, meter: &mut Meter<'_>) {
-        let (query, items) = (self.query, &mut self.found.items);
+        let query = self.query;
+        let items = &mut self.found.items;
         items.sort_by(|(key, one), (other_key, other)| {
             let order = match query.order {
                 Order::Key => key.cmp(other_key),
@@ -101,7 +102,8 @@ impl View {
         // Check the meter even if no key gets charged, because counting also takes time.
         meter.hold(0)?;
         let reverse = query.order == Order::Key && query.descending;
-        let (mut picker, mut count) = (Picker::new(query, reverse), 0);
+        let mut picker = Picker::new(query, reverse);
+        let mut count = 0;
         if let Some(key) = query.range.only_key() {
             if let Some(record) = self.get_at(key, revision)? {
                 count = 1;

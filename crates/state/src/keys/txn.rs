@@ -72,7 +72,10 @@ impl Answers {
 }
 
 /// The keys of a snapshot or of a batch, without those that are deleted but not removed yet.
-struct Keys<'a, S>(&'a mut S, &'a Deletions);
+struct Keys<'a, S> {
+    source: &'a mut S,
+    deletions: &'a Deletions,
+}
 
 impl<S: Source> Keys<'_, S> {
     fn visit(
@@ -80,7 +83,7 @@ impl<S: Source> Keys<'_, S> {
         range: &KeyRange,
         visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, Stopped>,
     ) -> Result<(), Stopped> {
-        self.1.visit(self.0, range, visit)
+        self.deletions.visit(self.source, range, visit)
     }
 
     fn compare(&mut self, compare: &Compare, meter: &mut Meter<'_>) -> Result<bool, Stopped> {
@@ -88,7 +91,8 @@ impl<S: Source> Keys<'_, S> {
         let mut held = None;
         self.visit(&compare.range, |_, record| {
             meter.look(&record)?;
-            let holds = *held.insert(holds(compare, Some(&record)));
+            let holds = holds(compare, Some(&record));
+            held = Some(holds);
             Ok(holds && !matches!(compare.what, Subject::Exists(_)))
         })?;
         Ok(held.unwrap_or_else(|| holds(compare, None)))
@@ -101,7 +105,8 @@ impl<S: Source> Keys<'_, S> {
         answers: &mut Answers,
         meter: &mut Meter<'_>,
     ) -> Result<OpResult, Stopped> {
-        let (mut items, mut more) = (Vec::new(), false);
+        let mut items = Vec::new();
+        let mut more = false;
         self.visit(range, |key, record| {
             more = items.len() as u64 >= limit || !answers.fits(key, record.encoded_len());
             if !more {
@@ -160,7 +165,8 @@ impl<'a> Plan<'a> {
 
     /// The outcome of the transaction, from one result for each step.
     fn outcome(self, txn: &Txn, results: Vec<OpResult>, revision: u64) -> Applied {
-        let (mut branches, mut results) = (self.branches.into_iter(), results.into_iter());
+        let mut branches = self.branches.into_iter();
+        let mut results = results.into_iter();
         let (succeeded, results) = nest(txn, &mut branches, &mut results);
         Applied::Txn { succeeded, revision, results }
     }
@@ -193,8 +199,10 @@ impl<'d> State<'_, 'd> {
     fn try_transact(&mut self, txn: &Txn) -> Result<Applied, Stopped> {
         // The first rules have no read limit, so plain transactions are exempt.
         let is_plain = txn.is_plain();
-        let mut allows = |it: Cost| is_plain || it.keys <= DELETE_MAX && it.bytes <= WHOLE_MAX;
-        let (mut plan, mut meter) = (Plan::default(), Meter::new(&mut allows));
+        let mut allows =
+            |cost: Cost| is_plain || (cost.keys <= DELETE_MAX && cost.bytes <= WHOLE_MAX);
+        let mut plan = Plan::default();
+        let mut meter = Meter::new(&mut allows);
         plan.add(txn, &mut self.keys(), &mut meter)?;
         let sums = match self.sums(&plan.steps, &mut meter)? {
             Ok(sums) => sums,
@@ -240,7 +248,8 @@ impl<'d> State<'_, 'd> {
         ops: &[&Op],
         meter: &mut Meter<'_>,
     ) -> Result<Result<Vec<Sum>, Applied>, Stopped> {
-        let (mut sums, now_ms) = (Vec::new(), self.now_ms);
+        let mut sums = Vec::new();
+        let now_ms = self.now_ms;
         for (place, op) in ops.iter().enumerate() {
             let Op::Increment(increment) = op else { continue };
             let key = increment.key.clone();
@@ -268,7 +277,7 @@ impl<'d> State<'_, 'd> {
     }
 
     fn keys(&mut self) -> Keys<'_, store::Txn<'d>> {
-        Keys(self.txn, &self.deletions)
+        Keys { source: self.txn, deletions: &self.deletions }
     }
 
     /// The length of the value of a key; `None`: there is no such key.
@@ -283,7 +292,9 @@ impl<'d> State<'_, 'd> {
 
     /// Returns a rejection if one of the steps is not possible.
     fn refuse(&mut self, ops: &[&Op]) -> Result<Option<Applied>, Stopped> {
-        let (mut deleted, mut granted, mut kept) = (0, false, 0);
+        let mut deleted = 0;
+        let mut granted = false;
+        let mut kept = 0;
         for op in ops {
             match op {
                 Op::Put { key, content, keep, .. } => {
@@ -342,13 +353,15 @@ impl<'d> State<'_, 'd> {
             | Op::Increment(_) => None,
         };
         let Some(last) = ops.iter().rposition(|op| query(op).is_some()) else { return Ok(()) };
-        let (mut changed, mut written) = (RangeSet::default(), Vec::<(&Bytes, usize)>::new());
+        let mut changed = RangeSet::default();
+        let mut written = Vec::<(&Bytes, usize)>::new();
         for op in &ops[..=last] {
             if let Some(query) = query(op).filter(|query| query.limit > 0) {
                 let mut picker = Picker::new(&query, false);
                 self.keys().visit(&query.range, |key, record| {
                     if changed.contains(key) {
-                        return meter.look(&record).map(|()| true);
+                        meter.look(&record)?;
+                        return Ok(true);
                     }
                     picker.offer(key, record, meter)
                 })?;
@@ -375,8 +388,9 @@ impl<'d> State<'_, 'd> {
                 OpResult::Put(self.write(key, content, *keep, current.as_ref(), prev)?)
             }
             Op::Delete { range, prev } => {
-                let (deleted, prev) = self.delete_keys(range, prev.then_some(answers))?;
-                OpResult::Deleted { deleted, prev }
+                let answers = if *prev { Some(answers) } else { None };
+                let deleted = self.delete_keys(range, answers)?;
+                OpResult::Deleted { deleted: deleted.count, prev: deleted.prev }
             }
             Op::Get { range, limit } => {
                 self.keys().get(range, *limit, answers, &mut Meter::new(&mut |_| true))?
@@ -385,7 +399,8 @@ impl<'d> State<'_, 'd> {
                 // `measure` has already charged for this query, and earlier operations cannot be
                 // undone.
                 let mut allows = |_| true;
-                let (mut picker, meter) = (Picker::new(query, false), &mut Meter::new(&mut allows));
+                let mut picker = Picker::new(query, false);
+                let meter = &mut Meter::new(&mut allows);
                 self.keys().visit(&query.range, |key, record| picker.offer(key, record, meter))?;
                 OpResult::Found(picker.finish(self.deletions.count(self.txn, &query.range)?, meter))
             }
@@ -403,12 +418,15 @@ impl<'d> State<'_, 'd> {
 /// # Panics
 /// If the transaction writes. The caller checks that.
 pub fn read(view: &View, txn: &Txn, meter: &mut Meter<'_>) -> Result<Applied, Stopped> {
-    let mut keys = Keys(&mut Budgeted::unlimited(&view.snapshot), &Deletions::of(&view.snapshot)?);
-    let (mut plan, mut answers) = (Plan::default(), Answers::of(txn));
+    let source = &mut Budgeted::unlimited(&view.snapshot);
+    let mut keys = Keys { source, deletions: &Deletions::of(&view.snapshot)? };
+    let mut plan = Plan::default();
+    let mut answers = Answers::of(txn);
     plan.add(txn, &mut keys, meter)?;
     let results = plan.steps.iter().map(|op| match op {
         Op::Get { range, limit } => {
-            meter.hold(0).and_then(|()| keys.get(range, *limit, &mut answers, meter))
+            meter.hold(0)?;
+            keys.get(range, *limit, &mut answers, meter)
         }
         Op::Query(query) => view.query(query, view.revision(), meter).map(OpResult::Found),
         Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } | Op::Txn(_) | Op::Increment(_) => {

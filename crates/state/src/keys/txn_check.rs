@@ -59,7 +59,8 @@ impl Txn {
 }
 
 fn changes(ops: &[Op], depth: usize, mut granted: bool) -> Result<Changes<'_>, BadTxn> {
-    let (mut all, mut deleted) = (Changes::default(), RangeSet::default());
+    let mut all = Changes::default();
+    let mut deleted = RangeSet::default();
     for op in ops {
         let mut own = Changes::default();
         match op {

@@ -23,10 +23,21 @@ pub(crate) fn claim_bytes(name: &[u8], owner: &str) -> u64 {
     LEASE_BYTES + (3 * name.len() + owner.len()) as u64
 }
 
-/// The payer and the bytes of a stored charge.
-pub(crate) fn decode_charge(stored: &[u8]) -> Option<(u64, u64)> {
-    let (payer, bytes) = stored.split_first_chunk()?;
-    Some((u64::from_le_bytes(*payer), u64::from_le_bytes(bytes.try_into().ok()?)))
+/// What a lease or claim costs, and who pays for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charge {
+    pub(crate) payer: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Charge {
+    pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
+        let (payer, bytes) = stored.split_first_chunk()?;
+        Some(Self {
+            payer: u64::from_le_bytes(*payer),
+            bytes: u64::from_le_bytes(bytes.try_into().ok()?),
+        })
+    }
 }
 
 fn charge_key(charged: &[u8]) -> Vec<u8> {
@@ -42,7 +53,10 @@ impl State<'_, '_> {
     pub(crate) fn check_allowance(&mut self, growth: u64) -> Result<Option<Applied>, StoreError> {
         let Some(Allowance { payer, limit }) = self.request.allowance else { return Ok(None) };
         let actual = self.total_of(payer)? + growth;
-        Ok((actual > limit).then_some(Applied::OverAllowance { limit, actual }))
+        if actual > limit {
+            return Ok(Some(Applied::OverAllowance { limit, actual }));
+        }
+        Ok(None)
     }
 
     /// Charges the caller for the new pair with the key `charged`.
@@ -63,7 +77,7 @@ impl State<'_, '_> {
         let Some(stored) = self.unmetered(|state| state.txn.get(Tree::Meta, &key))? else {
             return Ok(());
         };
-        let (payer, bytes) = decode_charge(&stored).ok_or_else(|| corrupt("charge"))?;
+        let Charge { payer, bytes } = Charge::decode(&stored).ok_or_else(|| corrupt("charge"))?;
         self.unset(Tree::Meta, &key, &stored)?;
         let total = self.total_of(payer)?;
         self.replace_total(payer, total, total.saturating_sub(bytes))
@@ -81,6 +95,7 @@ impl State<'_, '_> {
         if new == 0 {
             return self.unset(Tree::Meta, &key, &stored);
         }
-        self.set(Tree::Meta, &key, &new.to_le_bytes(), (old != 0).then_some(&stored[..]))
+        let replaced = if old == 0 { None } else { Some(&stored[..]) };
+        self.set(Tree::Meta, &key, &new.to_le_bytes(), replaced)
     }
 }

@@ -85,7 +85,7 @@ impl State<'_, '_> {
             let token = (ours.token != 0).then_some(ours.token);
             return Ok(Applied::Locked { ticket: ours.ticket, token, lease });
         }
-        if let Some(held) = held.as_ref().filter(|_| !queue) {
+        if !queue && let Some(held) = &held {
             return Ok(Applied::Held { token: held.token });
         }
         let waits_for_etcd = held.is_none()
@@ -117,7 +117,8 @@ impl State<'_, '_> {
             self.release_if_ended(lease, name)?;
         }
         let token = if held.is_some() || waits_for_etcd { 0 } else { ticket };
-        let (owner, since_ms) = (owner.to_owned(), self.claim_time());
+        let owner = owner.to_owned();
+        let since_ms = self.claim_time();
         let claim = Claim { ticket, token, lease, owner, since_ms, etcd };
         let at = if token == 0 { waiting_key(name, ticket) } else { lock_key(name) };
         self.set(Tree::Meta, &at, &claim.encode(), None)?;
@@ -171,7 +172,8 @@ impl State<'_, '_> {
 
     /// Replaces the `previous` holder with the first claim in the queue, or with none if that must wait.
     fn grant_next(&mut self, name: &[u8], previous: Option<&Claim>) -> Result<(), StoreError> {
-        let (lock, previous) = (lock_key(name), previous.map(Claim::encode));
+        let lock = lock_key(name);
+        let previous = previous.map(Claim::encode);
         if let Some(next) = self.first_waiter(name)?
             && !self.waits_for_etcd(name, next.etcd)?
         {
@@ -179,7 +181,10 @@ impl State<'_, '_> {
             let next = Claim { token: self.revision, since_ms: self.claim_time(), ..next };
             return self.set(Tree::Meta, &lock, &next.encode(), previous.as_deref());
         }
-        previous.map_or(Ok(()), |previous| self.unset(Tree::Meta, &lock, &previous))
+        if let Some(previous) = previous {
+            self.unset(Tree::Meta, &lock, &previous)?;
+        }
+        Ok(())
     }
 
     fn first_waiter(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {

@@ -53,12 +53,15 @@ impl State<'_, '_> {
 
     /// Applies [`Command::Grant`](crate::Command::Grant).
     pub(crate) fn grant_as(&mut self, id: u64, ttl_ms: u64) -> Result<Applied, StoreError> {
-        let free = match id {
-            0 => self.draw_lease_id()?,
-            _ => self.any_lease(id)?.is_none().then_some(id),
-        };
-        let Some(id) = free else {
-            return Ok(Applied::LeaseExists { id: if id == 0 { self.revision } else { id } });
+        let id = if id == 0 {
+            let Some(drawn) = self.draw_lease_id()? else {
+                return Ok(Applied::LeaseExists { id: self.revision });
+            };
+            drawn
+        } else if self.any_lease(id)?.is_some() {
+            return Ok(Applied::LeaseExists { id });
+        } else {
+            id
         };
         if let Some(rejection) = self.check_allowance(LEASE_BYTES)? {
             return Ok(rejection);
@@ -103,9 +106,10 @@ impl State<'_, '_> {
     pub(crate) fn revoke(&mut self, id: u64) -> Result<Applied, StoreError> {
         let lease = self.any_lease(id)?;
         let is_own = lease.is_some_and(|lease| lease.belongs_to(self.request.lease_scope()));
-        let Some(deleted) = (if is_own { self.end(id)? } else { None }) else {
+        if !is_own {
             return Ok(Applied::NoLease { id });
-        };
+        }
+        let Some(deleted) = self.end(id)? else { return Ok(Applied::NoLease { id }) };
         Ok(Applied::Revoked { deleted, revision: self.store_revision() })
     }
 
@@ -115,7 +119,8 @@ impl State<'_, '_> {
         let Some(lease) = self.any_lease(id)? else { return Ok(Some(0)) };
         let prefix = attached_prefix(id);
         let keys = self.collect_prefix(Tree::Meta, &prefix, most)?;
-        let (found, mut deleted) = (keys.len(), 0);
+        let found = keys.len();
+        let mut deleted = 0;
         for (stored_key, _) in keys {
             let key = stored_key.get(prefix.len()..).unwrap_or_default();
             // `current` removes a key whose deletion was deferred. Such a key does not count for

@@ -67,7 +67,8 @@ impl State<'_, '_> {
             for quota in self.quotas_of(key)? {
                 let entry = effects.entry(quota.prefix.clone());
                 let sum = entry.or_insert(Effect { quota, added: Usage::NONE, freed: Usage::NONE });
-                (sum.added, sum.freed) = (sum.added + added, sum.freed + freed);
+                sum.added = sum.added + added;
+                sum.freed = sum.freed + freed;
             }
         }
         for mut effect in effects.into_values().rev() {
@@ -108,12 +109,16 @@ impl State<'_, '_> {
     }
 
     fn rejection(&self, effect: Effect) -> Option<Applied> {
-        let is_keys = Some(effect.excess()).filter(|excess| *excess != Usage::NONE)?.keys > 0;
+        let excess = effect.excess();
+        if excess == Usage::NONE {
+            return None;
+        }
+        let is_keys = excess.keys > 0;
         let Effect { quota: Quota { prefix, limit, used, .. }, added, freed } = effect;
         let [limit, used, growth] =
             [limit, used, added - freed].map(|it| if is_keys { it.keys } else { it.bytes });
         let covered = KeyRange::prefix(&prefix);
-        let is_reclaiming = self.deletions.parts().any(|(_, part, _)| match part {
+        let is_reclaiming = self.deletions.parts().any(|pending| match pending.part {
             Part::Range(range) => range.overlaps(&covered),
             Part::Lease { .. } => true,
         });

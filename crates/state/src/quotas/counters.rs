@@ -20,12 +20,14 @@ impl State<'_, '_> {
         }
         let exist = self.txn.entries(Tree::Meta) > 0
             && self.unmetered(|state| state.txn.size(Tree::Meta, SUMMARY))?.is_some();
-        Ok(*self.quotas.exist.insert(exist))
+        self.quotas.exist = Some(exist);
+        Ok(exist)
     }
 
     /// The quotas that cover `key`, innermost first.
     pub(crate) fn quotas_of(&mut self, key: &[u8]) -> Result<Vec<Quota>, StoreError> {
-        let (mut found, mut longest) = (Vec::new(), Some(key.len().min(QUOTA_PREFIX_MAX)));
+        let mut found = Vec::new();
+        let mut longest = Some(key.len().min(QUOTA_PREFIX_MAX));
         while let Some(len) = longest
             && let Some(quota) = self.unmetered(|state| state.last_quota_up_to(&key[..len]))?
         {
@@ -41,7 +43,8 @@ impl State<'_, '_> {
     }
 
     fn last_quota_up_to(&mut self, prefix: &[u8]) -> Result<Option<Quota>, StoreError> {
-        let (end, mut found) = (quota_key(prefix), None);
+        let end = quota_key(prefix);
+        let mut found = None;
         let bounds = (Bound::Included(QUOTAS), Bound::Included(&end[..]));
         self.txn.visit(Tree::Meta, bounds, true, |key, stored| {
             found = Some(Quota::decode(key, stored).ok_or_else(|| corrupt("quota")));
@@ -93,7 +96,8 @@ impl State<'_, '_> {
             (Some(limit), Some(old)) => self.store_quota(&Quota { limit, ..old.clone() })?,
             (Some(_), None) if quotas.len() >= QUOTAS_MAX => return Ok(Applied::TooLarge),
             (Some(limit), None) => {
-                let (prefix, uncounted) = (prefix.clone(), Some(prefix.clone()));
+                let prefix = prefix.clone();
+                let uncounted = Some(prefix.clone());
                 self.store_quota(&Quota { prefix, limit, used: Usage::NONE, uncounted })?;
             }
         }
@@ -111,9 +115,13 @@ impl State<'_, '_> {
     /// Counts one slice of keys and updates the summary. Returns whether work remains.
     fn count_slice(&mut self) -> Result<bool, StoreError> {
         self.store_quota_counters()?;
-        let (mut quotas, mut left) = (all(self.txn)?, self.limits.count_keys);
+        let mut quotas = all(self.txn)?;
+        let mut left = self.limits.count_keys;
         for quota in &mut quotas {
-            let Some(start) = quota.uncounted.take_if(|_| left > 0) else { continue };
+            if left == 0 {
+                break;
+            }
+            let Some(start) = quota.uncounted.take() else { continue };
             let range = KeyRange { start, ..KeyRange::prefix(&quota.prefix) };
             self.txn.visit_sizes(Tree::Kv, range.bounds(), |key, len| {
                 if left == 0 {
@@ -156,7 +164,11 @@ impl View {
         }
         let (start, end) = range.bounds();
         let mut scan = self.snapshot.scan(Tree::Kv, start, end, false);
-        while scan.next_size()?.is_some_and(|(key, len)| visit(key, Usage::of(key, len))) {}
+        while let Some((key, len)) = scan.next_size()? {
+            if !visit(key, Usage::of(key, len)) {
+                break;
+            }
+        }
         Ok(())
     }
 }

@@ -57,7 +57,8 @@ impl Quota {
                 keys: stored.try_get_u64_le().ok()?,
             })
         };
-        let (limit, used) = (usage()?, usage()?);
+        let limit = usage()?;
+        let used = usage()?;
         let uncounted = match stored {
             [] => None,
             [1, key @ ..] => Some(Bytes::copy_from_slice(key)),
