@@ -119,7 +119,10 @@ impl Bitmap {
         self.words.iter().enumerate().skip(first).flat_map(move |(index, &word)| {
             let mut left = if index == first { word & !(bit - 1) } else { word };
             std::iter::from_fn(move || {
-                let bit = (left != 0).then(|| u64::from(left.trailing_zeros()))?;
+                if left == 0 {
+                    return None;
+                }
+                let bit = u64::from(left.trailing_zeros());
                 left &= left - 1;
                 Some(index as u64 * 64 + bit)
             })
@@ -185,18 +188,16 @@ impl Searched {
 impl Allocator {
     pub(crate) fn new(live: Bitmap, limit: u64, capacity: u64, step: u64) -> Self {
         let live_pages = live.count();
-        let (busy, kept, pinned) = (Bitmap::default(), Vec::new(), Vec::new());
-        let (allocated, busy_pages, next) = (0, 0, 0);
         Self {
             live,
             live_pages,
-            allocated,
-            busy,
-            busy_pages,
-            kept,
-            pinned,
+            allocated: 0,
+            busy: Bitmap::default(),
+            busy_pages: 0,
+            kept: Vec::new(),
+            pinned: Vec::new(),
             recent: Vec::new(),
-            next,
+            next: 0,
             limit,
             capacity,
             step,
@@ -325,10 +326,11 @@ impl Allocator {
                 if first + pages > limit {
                     // A pinned checkpoint may have been dropped since the earlier searches.
                     self.searched = Searched::default();
-                    return self.search(pages).inspect(|first| self.next = first + pages);
+                    self.search(pages)?
+                } else {
+                    self.limit = limit;
+                    first
                 }
-                self.limit = limit;
-                first
             }
         };
         self.next = first + pages;
@@ -352,12 +354,15 @@ impl Allocator {
     }
 
     fn find(&self, from: u64, to: u64, pages: u64) -> Option<u64> {
-        let (mut at, mut run) = (from, 0);
-        let (mut index, mut taken) = (usize::MAX, 0);
+        let mut at = from;
+        let mut run = 0;
+        let mut index = usize::MAX;
+        let mut taken = 0;
         while at < to {
             let word = usize::try_from(at / 64).ok()?;
             if word != index {
-                (index, taken) = (word, self.taken(word));
+                index = word;
+                taken = self.taken(word);
             }
             let rest = taken >> (at % 64);
             if rest & 1 == 0 {

@@ -185,7 +185,8 @@ impl Db {
         if self.dirty.is_empty() && *current.state() == durable.state {
             return Ok(None);
         }
-        let (seq, identity) = (durable.seq + 1, self.identity());
+        let seq = durable.seq + 1;
+        let identity = self.identity();
         let pages_before = durable.pages;
         let old = self.bitmap;
         let has_space = || self.free_bytes().is_none_or(|free| free / 4 >= self.size_bytes());
@@ -289,22 +290,31 @@ impl CheckpointJob {
     /// # Errors
     /// As for [`CheckpointJob::run`].
     pub fn run_at(self, throttle: &dyn Throttle) -> Result<CheckpointDone, StoreError> {
-        let Self { snapshot, writer, mut written, dirty, writing, bitmap, promise, .. } = self;
-        let (mut meta, pages_before, generation) = (self.meta, self.pages_before, self.generation);
+        let Self {
+            snapshot,
+            writer,
+            mut written,
+            dirty,
+            writing,
+            bitmap,
+            mut meta,
+            promise,
+            pages_before,
+            generation,
+        } = self;
         let map = Arc::clone(snapshot.pin.map());
         drop(snapshot);
         let mut out = ThrottledWriter::new(writer, throttle);
         let grows = map.len() < meta.pages * PAGE as u64;
-        let (seq, sums, rested) = (meta.seq, PageTable::default(), Instant::now());
         let mut checkpoint = CheckpointWriter {
             map: &map,
-            seq,
+            seq: meta.seq,
             dirty: &dirty,
-            sums,
+            sums: PageTable::default(),
             written: &mut written,
             progress: &writing,
             throttle,
-            rested,
+            rested: Instant::now(),
         };
         let mut scratch = Vec::with_capacity(PAGE);
         for root in &mut meta.roots {
@@ -457,7 +467,8 @@ impl CheckpointWriter<'_> {
         let mut all: Pages = self.dirty.iter().map(|(at, len)| (*at, *len)).collect();
         all.sort_unstable();
         let mut bytes: Vec<u8> = Vec::with_capacity(WRITE);
-        let (mut left, mut unsettled) = (&all[..], Pages::new());
+        let mut left = &all[..];
+        let mut unsettled = Pages::new();
         while let Some((first, _)) = left.first() {
             let (together, others) = left.split_at(neighbours(left));
             bytes.clear();

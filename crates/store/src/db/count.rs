@@ -49,7 +49,7 @@ pub(crate) fn count<S: PageSource>(
 ) -> Result<u64, StoreError> {
     let mut counter = Counter { source, most, keys: 0 };
     if root.page != 0 {
-        counter.page((root.page, root.crc), root.height, bounds)?;
+        counter.page(root.page, root.crc, root.height, bounds)?;
     }
     Ok(counter.keys.min(most))
 }
@@ -64,7 +64,8 @@ impl<S: PageSource> Counter<'_, S> {
     /// Adds the keys below a page.
     fn page(
         &mut self,
-        (page, crc): (u64, u32),
+        page: u64,
+        crc: u32,
         level: u16,
         (low, high): Bounds<'_>,
     ) -> Result<(), StoreError> {
@@ -94,7 +95,7 @@ impl<S: PageSource> Counter<'_, S> {
                 Some(keys) if (low, high) == (Bound::Unbounded, Bound::Unbounded) => {
                     self.keys += keys;
                 }
-                Some(_) | None => self.page((child.page, child.crc), level - 1, (low, high))?,
+                Some(_) | None => self.page(child.page, child.crc, level - 1, (low, high))?,
             }
         }
         Ok(())
@@ -128,7 +129,7 @@ pub(crate) fn find_uncounted(
 ) -> Result<Vec<Vec<u8>>, StoreError> {
     let mut search = UncountedSearch { map, throttle, pages: 0, found: Vec::new() };
     if root.height > 1 && is_uncounted(&map.pin(), root)? {
-        search.below((root.page, root.crc), root.height, &[])?;
+        search.below(root.page, root.crc, root.height, &[])?;
     }
     Ok(search.found)
 }
@@ -149,7 +150,7 @@ struct UncountedSearch<'a> {
 
 impl UncountedSearch<'_> {
     /// Searches a branch whose keys begin at `low`.
-    fn below(&mut self, (page, crc): (u64, u32), level: u16, low: &[u8]) -> Result<(), StoreError> {
+    fn below(&mut self, page: u64, crc: u32, level: u16, low: &[u8]) -> Result<(), StoreError> {
         let start = Instant::now();
         // A pin keeps all replaced pages, so it must not last as long as the search.
         let pin = self.map.pin();
@@ -166,7 +167,7 @@ impl UncountedSearch<'_> {
                 self.pages += 1;
             } else {
                 let low = if index == 0 { low } else { whole_key(&pin, &cell.key)? };
-                branches.push(((cell.child.page, cell.child.crc), low.to_vec()));
+                branches.push((cell.child, low.to_vec()));
             }
         }
         let is_counted = view.keys(kind) != Some(KeyCount::UNKNOWN);
@@ -176,11 +177,11 @@ impl UncountedSearch<'_> {
             // Either leaves must be counted, or only the branches above lack the sum.
             self.found.push(low.to_vec());
         }
-        for (page, low) in branches {
+        for (child, low) in branches {
             if self.pages >= PAGES || self.throttle.is_ending() {
                 break;
             }
-            self.below(page, level - 1, &low)?;
+            self.below(child.page, child.crc, level - 1, &low)?;
         }
         Ok(())
     }

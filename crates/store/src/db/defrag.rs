@@ -165,7 +165,8 @@ fn copy_tree(file: &mut NewFile<'_>, frozen: &Frozen, tree: Tree) -> Result<Root
     loop {
         let snapshot = frozen.snapshot();
         let from = if new.entries == 0 { Bound::Unbounded } else { Bound::Excluded(&new.last[..]) };
-        let (mut scan, mut copied) = (snapshot.scan(tree, from, Bound::Unbounded, false), 0);
+        let mut scan = snapshot.scan(tree, from, Bound::Unbounded, false);
+        let mut copied = 0;
         while copied < IN_A_ROW
             && let Some((key, value)) = scan.next()?
         {
@@ -399,13 +400,15 @@ impl<'a> NewFile<'a> {
         let page = self.allocate(1)?;
         let mut bytes = vec![0; PAGE];
         page::blank(&mut bytes, open.kind, page);
-        let sealed = page::rebuild(&mut bytes, open.kind, &open.cells)
-            .and_then(|()| page::seal(&mut bytes, self.seq))
-            .and_then(|crc| Some((crc, View::new(&bytes).keys(open.kind)?)));
+        let mut build = || {
+            page::rebuild(&mut bytes, open.kind, &open.cells)?;
+            let crc = page::seal(&mut bytes, self.seq)?;
+            Some(Child { page, crc, keys: View::new(&bytes).keys(open.kind)? })
+        };
         let name = self.out.writer.map().name();
-        let (crc, keys) = sealed.ok_or_else(|| corrupt(name, page, "is filled beyond its end"))?;
+        let child = build().ok_or_else(|| corrupt(name, page, "is filled beyond its end"))?;
         self.gather(page, &bytes)?;
-        Ok(Child { page, crc, keys })
+        Ok(child)
     }
 
     /// Adds bytes to the next write, padded to whole pages.
@@ -444,7 +447,8 @@ impl<'a> NewFile<'a> {
         state: &DbState,
     ) -> Result<(), StoreError> {
         // The bitmap covers its own pages too, and a gap before them.
-        let (bits, others) = (PAGE as u64 * 8, self.next + SLOTS[1]);
+        let bits = PAGE as u64 * 8;
+        let others = self.next + SLOTS[1];
         let pages = others.div_ceil(bits - 1);
         let page = self.allocate(pages)?;
         let bytes = self.used.to_bytes(pages);

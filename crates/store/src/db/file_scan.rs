@@ -30,9 +30,14 @@ impl PinnedCheckpoint {
     ) -> Result<(), StoreError> {
         let arena = Arena::default();
         let pages = FilePages { map: &self.map, arena: &arena, cache: RefCell::default() };
-        let roots = (self.meta.roots[tree as usize], Patches::of(&self.meta.roots, tree));
-        let mut cursor = Cursor::new(&pages, roots, (start, Bound::Unbounded), false);
-        while cursor.next()?.is_some_and(|(key, value)| visit(key, value)) {}
+        let root = self.meta.roots[tree as usize];
+        let patches = Patches::of(&self.meta.roots, tree);
+        let mut cursor = Cursor::new(&pages, root, patches, (start, Bound::Unbounded), false);
+        while let Some((key, value)) = cursor.next()? {
+            if !visit(key, value) {
+                break;
+            }
+        }
         Ok(())
     }
 }

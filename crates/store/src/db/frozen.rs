@@ -22,7 +22,8 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// A snapshot of the state. Drop it soon.
+    /// A snapshot of the state. While it exists, every page that later batches write stays in
+    /// memory, so take a new one for each short read.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot { pin: self.map.pin(), roots: self.roots, state: self.state.clone() }
@@ -51,7 +52,11 @@ impl Preserved {
 
     /// Returns the pages that were preserved only for states dropped since the last call.
     pub(super) fn release(&mut self) -> Option<Vec<(u64, u64)>> {
-        self.states.extract_if(.., |state| state.strong_count() == 0).last()?;
+        let states_before = self.states.len();
+        self.states.retain(|state| state.strong_count() > 0);
+        if self.states.len() == states_before {
+            return None;
+        }
         let mut runs = std::mem::take(&mut self.runs);
         self.pages = 0;
         self.take_from(&mut runs);

@@ -181,7 +181,9 @@ impl Meta {
 
     /// The reverse of [`Meta::encode_for_pairs`].
     pub(crate) fn decode_for_pairs(bytes: &[u8]) -> Option<Self> {
-        Self::version(bytes).filter(|version| *version == PAIRS_FORMAT)?;
+        if Self::version(bytes)? != PAIRS_FORMAT {
+            return None;
+        }
         Self::decode(&Self::with_version(bytes, PAIRS_LAYOUT)?)
     }
 
@@ -212,7 +214,8 @@ impl Meta {
     /// The error for a file whose meta page is intact but has an unknown version.
     pub(crate) fn refusal(bytes: &[u8], file: &str) -> Option<StoreError> {
         let found = Self::unknown(bytes)?;
-        let (file, version) = (file.to_owned(), Self::version(bytes)?);
+        let file = file.to_owned();
+        let version = Self::version(bytes)?;
         let known = format!("formats {FIRST_FORMAT} to {COMPACT_FORMAT}");
         Some(if version > COMPACT_FORMAT {
             let why = format!("it has format {version}, but this binary supports {known}");

@@ -414,8 +414,14 @@ struct Opened {
     promised: Rules,
 }
 
-/// A file, its intact meta pages, and the newest rules that they promise.
-type WithMetas = (Box<dyn Region>, Vec<Meta>, Rules);
+/// The result of [`open_metas`].
+struct WithMetas {
+    region: Box<dyn Region>,
+    /// The intact meta pages.
+    metas: Vec<Meta>,
+    /// The newest rules that they promise.
+    promised: Rules,
+}
 
 /// Opens a database file and reads its meta pages; `None`: the file does not exist.
 ///
@@ -429,7 +435,9 @@ fn open_metas(disk: &dyn Disk, path: &Path, map_max: u64) -> Result<Option<WithM
     // An earlier process may have crashed between a write and its sync. Sync first, so that the
     // data read now cannot be lost later.
     region.sync_all()?;
-    let (mut metas, mut unknown, mut promised) = (Vec::new(), None, Rules::FIRST);
+    let mut metas = Vec::new();
+    let mut unknown = None;
+    let mut promised = Rules::FIRST;
     let mut page = vec![0; PAGE];
     for slot in SLOTS {
         if region.len() >= (slot + 1) * PAGE as u64 {
@@ -447,7 +455,7 @@ fn open_metas(disk: &dyn Disk, path: &Path, map_max: u64) -> Result<Option<WithM
     if let Some(refusal) = unknown {
         return Err(refusal);
     }
-    Ok(Some((region, metas, promised)))
+    Ok(Some(WithMetas { region, metas, promised }))
 }
 
 /// Opens a database file; `None`: it does not exist.
@@ -457,7 +465,7 @@ fn open_file(
     map_max: u64,
     identity: Identity,
 ) -> Result<Option<Opened>, StoreError> {
-    let Some((region, mut metas, promised)) = open_metas(disk, path, map_max)? else {
+    let Some(WithMetas { region, mut metas, promised }) = open_metas(disk, path, map_max)? else {
         return Ok(None);
     };
     let read = |offset: u64, len: usize| {
@@ -549,7 +557,8 @@ fn write_empty(
     let bytes = bitmap.to_bytes(run.pages);
     writer.write(run.page, &bytes)?;
     let bitmap = BitmapRun { crc: crc32c(&bytes), ..run };
-    let (roots, state) = ([Root::default(); ROOTS], DbState::default());
+    let roots = [Root::default(); ROOTS];
+    let state = DbState::default();
     let meta = Meta { seq: 0, identity, pages, bitmap, roots, state };
     writer.write(meta.slot(), &meta.encode(promised))?;
     writer.sync(0, pages * PAGE as u64)
@@ -601,7 +610,7 @@ impl Db {
         options: DbOptions,
         identity: Identity,
     ) -> Result<Self, StoreError> {
-        let metas = open_metas(&*disk, &options.path, options.map_max)?.map(|(_, metas, _)| metas);
+        let metas = open_metas(&*disk, &options.path, options.map_max)?.map(|file| file.metas);
         let newest = metas.into_iter().flatten().max_by_key(|meta| meta.seq);
         let found = newest.map_or(identity, |meta| meta.identity);
         let mut db = Self::open(disk, options, Identity { node: identity.node, ..found })?;
@@ -786,7 +795,8 @@ impl Db {
             let opened = opened.ok_or_else(absent)?;
             let found = read(&Snapshot::at(opened.writer.map(), &opened.durable.meta))?;
             drop(opened);
-            promise::write(disk, from, self.promised).map(|()| found)
+            promise::write(disk, from, self.promised)?;
+            Ok(found)
         };
         prepare().map_err(|error| abandon(disk, from, error))
     }
@@ -803,7 +813,8 @@ impl Db {
 
     /// Opens the file that has replaced the current one, and returns the old database.
     fn reopen(&mut self) -> Result<Self, StoreError> {
-        let (disk, options) = (Arc::clone(&self.disk), self.options.clone());
+        let disk = Arc::clone(&self.disk);
+        let options = self.options.clone();
         let absent = || corrupt(&options.path.display().to_string(), 0, "vanished");
         let opened = open_file(&*disk, &options.path, options.map_max, self.identity)?;
         let opened = opened.ok_or_else(absent)?;
@@ -824,8 +835,8 @@ impl Db {
     /// readable now.
     pub(super) fn renew_pin(&mut self) {
         let Snapshot { roots, state, .. } = &*self.current;
-        let (pin, roots, state) = (self.map.pin(), *roots, state.clone());
-        self.current = Arc::new(Snapshot { pin, roots, state });
+        self.current =
+            Arc::new(Snapshot { pin: self.map.pin(), roots: *roots, state: state.clone() });
         self.published.set(Arc::clone(&self.current));
     }
 

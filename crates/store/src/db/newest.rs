@@ -20,7 +20,8 @@ pub(crate) struct FileCheckpoint {
 
 impl FileCheckpoint {
     fn new(map: &Arc<PageMap>, durable: &DurableCheckpoint) -> Arc<Self> {
-        let (map, meta) = (Arc::clone(map), durable.meta.clone());
+        let map = Arc::clone(map);
+        let meta = durable.meta.clone();
         Arc::new(Self { map, meta, _bitmap: Arc::clone(&durable.bitmap) })
     }
 }

@@ -152,7 +152,8 @@ pub(crate) struct Child {
 
 impl Child {
     fn decode(cell: &[u8]) -> Option<Self> {
-        let (packed, crc) = (u64_at(cell, 4)?, u32_at(cell, 12)?);
+        let packed = u64_at(cell, 4)?;
+        let crc = u32_at(cell, 12)?;
         let keys = KeyCount(u32::try_from(packed >> PAGE_BITS).ok()?);
         Some(Self { page: packed & ((1 << PAGE_BITS) - 1), crc, keys })
     }
@@ -295,9 +296,9 @@ impl<'a> View<'a> {
     pub(crate) fn ascends_to(&self, index: usize) -> bool {
         let offsets = self.offsets().unwrap_or_default().iter().map(|it| u16::from_le_bytes(*it));
         let cells = offsets.zip(0_usize..);
-        let Some(newest) = cells.clone().min() else { return false };
-        let previous = cells.filter(|cell| *cell != newest).min();
-        previous.is_none_or(|(_, previous)| previous < newest.1) && newest.1 < index
+        let Some((_, newest)) = cells.clone().min() else { return false };
+        let previous = cells.filter(|(_, cell)| *cell != newest).min();
+        previous.is_none_or(|(_, previous)| previous < newest) && newest < index
     }
 
     /// Prefetches the cells by reading one byte per cache line. The return value is meaningless.
@@ -569,7 +570,8 @@ pub(crate) fn set_value(bytes: &mut [u8], index: usize, value: &[u8]) -> Option<
 /// Removes a cell and closes the gap. `None`: there is no such cell.
 pub(crate) fn remove(bytes: &mut [u8], index: usize, kind: Kind) -> Option<()> {
     let view = View::new(bytes);
-    let (count, at) = (view.count(), view.offset(index)?);
+    let count = view.count();
+    let at = view.offset(index)?;
     let size = view.cell(index, kind)?.raw.len();
     let upper = usize::from(u16_at(bytes, 24)?);
     bytes.get_mut(upper..at + size)?.copy_within(..at.checked_sub(upper)?, size);

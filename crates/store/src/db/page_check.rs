@@ -140,7 +140,8 @@ impl TreePage {
 pub(crate) fn run_is_whole(run: &OverflowRun, read: ReadFile<'_>) -> Result<bool, StoreError> {
     let mut bytes = vec![0; run.len.min(WINDOW)];
     let Some(start) = run.page.checked_mul(PAGE as u64) else { return Ok(false) };
-    let (mut crc, mut at) = (0, 0);
+    let mut crc = 0;
+    let mut at = 0;
     while at < run.len {
         let part = bytes.get_mut(..(run.len - at).min(WINDOW)).unwrap_or_default();
         let Some(from) = start.checked_add(at as u64) else { return Ok(false) };

@@ -227,8 +227,10 @@ impl PairReceiver {
         let key_len = usize::from(head.get_u16_le());
         let value_len = head.get_u32_le() as usize;
         let tree = self.selection.trees.iter().copied().find(|tree| *tree as u8 == number);
-        let tree = tree.filter(|_| (1..=KEY_MAX).contains(&key_len) && value_len <= VALUE_MAX);
-        let tree = tree.ok_or_else(|| self.invalid("it has an invalid pair"))?;
+        let tree = match tree {
+            Some(tree) if (1..=KEY_MAX).contains(&key_len) && value_len <= VALUE_MAX => tree,
+            Some(_) | None => return Err(self.invalid("it has an invalid pair")),
+        };
         let Some((pair, rest)) = rest.split_at_checked(key_len + value_len) else {
             return Ok(None);
         };
@@ -242,7 +244,8 @@ impl PairReceiver {
             }
         }
         let begin = || (tree, NewTree::new(tree, self.state.rules));
-        self.current.get_or_insert_with(begin).1.add(&mut self.file, key, value)?;
+        let (_, new) = self.current.get_or_insert_with(begin);
+        new.add(&mut self.file, key, value)?;
         let digest = (self.selection.digest)(tree, key, value);
         self.state.digest = self.state.digest.wrapping_add(digest);
         Ok(Some(rest))

@@ -23,7 +23,7 @@
 use super::Tree;
 use super::meta::{ROOTS, Root};
 use super::page::{Value, View, u16_at};
-use super::tree::{self, PageSource, corrupt};
+use super::tree::{self, Located, PageSource, corrupt};
 use crate::error::StoreError;
 
 /// Chains in one value of the index.
@@ -139,7 +139,8 @@ impl Patches {
     }
 
     pub(super) fn store(self, [.., index, log]: &mut [Root; ROOTS]) {
-        (*index, *log) = (self.index, self.log);
+        *index = self.index;
+        *log = self.log;
     }
 
     /// Looks up the current value of a key in the tree that these patches belong to.
@@ -149,8 +150,9 @@ impl Patches {
         root: &Root,
         key: &[u8],
     ) -> Result<Option<Value<'a>>, StoreError> {
-        let Some((leaf, cell, stored)) = tree::locate(source, root, key)? else { return Ok(None) };
-        self.value(source, (&leaf, self.chain_of(source, &leaf)?), cell, stored).map(Some)
+        let Some(located) = tree::locate(source, root, key)? else { return Ok(None) };
+        let chain = self.chain_of(source, &located.leaf)?;
+        self.value(source, located, chain).map(Some)
     }
 
     #[inline]
@@ -177,14 +179,13 @@ impl Patches {
             .ok_or_else(|| invalid(source, leaf))
     }
 
-    /// The current value of a cell whose leaf has the value `stored`.
+    /// The current value of a cell. `chain` has the patches of its leaf.
     #[inline]
     pub(super) fn value<'a>(
         &self,
         source: &'a impl PageSource,
-        (leaf, chain): (&View<'_>, Chain),
-        cell: usize,
-        stored: Value<'a>,
+        Located { leaf, cell, stored }: Located<'a>,
+        chain: Chain,
     ) -> Result<Value<'a>, StoreError> {
         if chain.mask & Chain::bit(cell) != 0 {
             for item in self.iter(source, leaf.page().unwrap_or_default(), chain) {
@@ -204,7 +205,8 @@ impl Patches {
         leaf: u64,
         chain: Chain,
     ) -> impl Iterator<Item = Result<(u64, Patch<'a>), StoreError>> + use<'a, S> {
-        let (log, mut next) = (self.log, chain.newest);
+        let log = self.log;
+        let mut next = chain.newest;
         (1..=chain.len).map(move |nth| {
             let Some(Value::Short(bytes)) = tree::find_unpatched(source, &log, &key_of(next))?
             else {
@@ -214,7 +216,9 @@ impl Patches {
                 |it: &Patch<'_>| it.leaf == leaf && (it.previous == 0) == (nth == chain.len);
             let patch =
                 Patch::decode(bytes).filter(is_valid).ok_or_else(|| invalid(source, leaf))?;
-            Ok((std::mem::replace(&mut next, patch.previous), patch))
+            let number = next;
+            next = patch.previous;
+            Ok((number, patch))
         })
     }
 }

@@ -21,7 +21,7 @@ use super::patch::{
     number_of,
 };
 use super::scan::Cursor;
-use super::tree::{self, PageSource, TreeWriter, damaged};
+use super::tree::{self, Located, PageSource, TreeWriter, damaged};
 use crate::disk::map::PAGE;
 use crate::error::StoreError;
 use raft::types::Rules;
@@ -56,12 +56,13 @@ impl<B: PageSource> TreeWriter<'_, B> {
         if PATCH_HEADER + value.len() > VALUE_INLINE {
             return Ok(false);
         }
-        let Some(((view, index, Value::Short(stored)), chain)) =
-            self.locate_prefetched(root, key)?
-        else {
+        let Some((located, chain)) = self.locate_prefetched(root, key)? else { return Ok(false) };
+        let Located { leaf: view, cell: index, stored: Value::Short(stored) } = located else {
             return Ok(false);
         };
-        let (leaf, cell) = view.page().zip(view.leaf(index)).ok_or_else(|| damaged(self, &view))?;
+        let (Some(leaf), Some(cell)) = (view.page(), view.leaf(index)) else {
+            return Err(damaged(self, &view));
+        };
         if self.is_dirty(leaf) {
             return Ok(false);
         }
@@ -84,7 +85,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
     }
 
     fn log_cursor(&self, reverse: bool) -> Cursor<'_, Self> {
-        Cursor::new(self, (self.patches.log, Patches::default()), (Unbounded, Unbounded), reverse)
+        Cursor::new(self, self.patches.log, Patches::default(), (Unbounded, Unbounded), reverse)
     }
 
     /// A number that no patch in the log exceeds.
@@ -123,7 +124,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
         self.batch.locations.invalidate(leaf);
         let (key, offset) = chain_position(leaf);
         let update = |work: &mut TreeWriter<'_, B>, index: &mut Root| {
-            let (mut group, mut place) = (EMPTY, None);
+            let mut group = EMPTY;
+            let mut place = None;
             if index.page != 0 {
                 let (page, _) = work.descend(index, &key)?;
                 let view = View::new(work.page(page, 0)?);
@@ -170,6 +172,14 @@ impl<B: PageSource> TreeWriter<'_, B> {
     }
 }
 
+/// The start of the patch log.
+struct LogFront {
+    /// How many of the oldest patches are merged already.
+    merged: usize,
+    /// The leaf of the next patch. `None` if the search ended before an unmerged one.
+    oldest_leaf: Option<u64>,
+}
+
 impl TreeWriter<'_, Snapshot> {
     /// Advances the rolling merge until it has made up for `due` changes. Returns the remainder,
     /// which is zero or negative.
@@ -177,10 +187,10 @@ impl TreeWriter<'_, Snapshot> {
         let unmerged = (root.entries / UNMERGED_PART).max(root.entries.min(UNMERGED_MIN));
         let limit = self.first_reads() + FIRST_READS_MAX;
         while due > 0 && self.patches.log.entries > unmerged && self.first_reads() < limit {
-            let (merged, oldest) = self.oldest_patched_leaf(limit)?;
+            let LogFront { merged, oldest_leaf } = self.log_front(limit)?;
             self.change_internal(|it| &mut it.log, |work, log| work.delete_first(log, merged))?;
             due -= i64::try_from(merged / DROPS_PER_CHANGE).expect("a small number");
-            match oldest {
+            match oldest_leaf {
                 Some(leaf) => due -= CHANGES_PER_LEAF * self.merge_siblings(root, leaf, limit)?,
                 None => due -= 1,
             }
@@ -192,29 +202,31 @@ impl TreeWriter<'_, Snapshot> {
         self.base.pin.map().first_reads()
     }
 
-    /// Counts the merged patches at the front of the log, and returns the leaf of the next patch.
-    fn oldest_patched_leaf(&self, reads_limit: usize) -> Result<(usize, Option<u64>), StoreError> {
-        let (mut cursor, mut merged) = (self.log_cursor(false), 0);
+    /// Searches the log for its oldest unmerged patch.
+    fn log_front(&self, reads_limit: usize) -> Result<LogFront, StoreError> {
+        let mut cursor = self.log_cursor(false);
+        let mut merged = 0;
         while merged < DROPS_MAX
             && self.first_reads() < reads_limit
             && let Some((key, value)) = cursor.next()?
         {
-            let (number, Patch { leaf, previous, .. }) =
-                number_of(key)
-                    .zip(Patch::decode(value))
-                    .ok_or_else(|| invalid(self, self.patches.log.page))?;
+            let (Some(number), Some(Patch { leaf, previous, .. })) =
+                (number_of(key), Patch::decode(value))
+            else {
+                return Err(invalid(self, self.patches.log.page));
+            };
             // A patch with a predecessor was merged together with it.
             if previous == 0 {
                 // The page may be another leaf by now, with a chain of its own.
                 for item in self.patches.iter(self, leaf, self.patches.chain(self, leaf)?) {
                     if item?.0 == number {
-                        return Ok((merged, Some(leaf)));
+                        return Ok(LogFront { merged, oldest_leaf: Some(leaf) });
                     }
                 }
             }
             merged += 1;
         }
-        Ok((merged, None))
+        Ok(LogFront { merged, oldest_leaf: None })
     }
 
     /// Merges the patches of `leaf` and of its siblings. Returns how many leaves that rewrote.

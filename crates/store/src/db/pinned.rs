@@ -8,7 +8,7 @@ use super::{Snapshot, Tree};
 use crate::error::StoreError;
 
 /// A value in overflow pages, and the snapshot that keeps these pages. As long as it exists, no
-/// page of that snapshot can be reused, so drop it soon.
+/// page of that snapshot can be reused, so memory and the file grow with every write.
 #[derive(Debug)]
 pub struct PinnedValue {
     snapshot: Arc<Snapshot>,

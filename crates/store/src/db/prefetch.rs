@@ -33,6 +33,15 @@ struct Location {
     chain: Chain,
 }
 
+/// A search for the current value of a cell along the patches of its leaf.
+struct ChainSearch<'a> {
+    /// The number of the next patch to read; 0: the search has ended.
+    patch: u64,
+    cell: usize,
+    /// The value in the leaf, which is current if no patch is for this cell.
+    stored: Value<'a>,
+}
+
 impl Locations {
     /// Must be called when a page leaves the tree, and when its patches change.
     pub(super) fn invalidate(&mut self, page: u64) {
@@ -49,15 +58,21 @@ impl<B: PageSource> TreeWriter<'_, B> {
         keys: &[impl AsRef<[u8]>],
         mut found: impl FnMut(&[u8]),
     ) -> Option<Locations> {
-        let cells: Vec<_> = (keys.iter().zip(locate_all(self, root, keys, View::touch)?))
-            .filter_map(|(key, located)| Some((key, located?, located?.0.page()?)))
-            .collect();
+        let located = locate_all(self, root, keys, View::touch)?;
+        let mut cells = Vec::new();
+        for (key, located) in keys.iter().zip(located) {
+            if let Some(located) = located
+                && let Some(leaf) = located.leaf.page()
+            {
+                cells.push((key, located, leaf));
+            }
+        }
         let chains = self.patches.chains(self, cells.iter().map(|(_, _, leaf)| *leaf))?;
         let mut locations = Vec::with_capacity(cells.len());
         let mut patched = Vec::new();
-        for ((key, (_, cell, stored), leaf), chain) in cells.into_iter().zip(chains) {
+        for ((key, Located { cell, stored, .. }, leaf), chain) in cells.into_iter().zip(chains) {
             if chain.mask & Chain::bit(cell) != 0 {
-                patched.push((chain.newest, cell, stored));
+                patched.push(ChainSearch { patch: chain.newest, cell, stored });
             } else if let Value::Short(value) = stored {
                 found(value);
             }
@@ -82,11 +97,12 @@ impl<B: PageSource> TreeWriter<'_, B> {
             if let Some(cell) = view.leaf(known.cell)
                 && matches!(cell.key, Key::Short(stored) if stored == key)
             {
-                return Ok(Some(((view, known.cell, cell.value), known.chain)));
+                let located = Located { leaf: view, cell: known.cell, stored: cell.value };
+                return Ok(Some((located, known.chain)));
             }
         }
         let Some(located) = tree::locate(self, root, key)? else { return Ok(None) };
-        Ok(Some((located, self.patches.chain_of(self, &located.0)?)))
+        Ok(Some((located, self.patches.chain_of(self, &located.leaf)?)))
     }
 }
 
@@ -99,8 +115,8 @@ impl Patches {
     ) -> Option<Vec<Chain>> {
         let (keys, offsets): (Vec<_>, Vec<_>) = leaves.map(chain_position).unzip();
         let chain = |(group, offset): (Option<Located<'_>>, usize)| match group {
-            Some((_, _, group)) => {
-                Chain::decode(tree::whole_value(source, &group).ok()?.get(offset..)?)
+            Some(group) => {
+                Chain::decode(tree::whole_value(source, &group.stored).ok()?.get(offset..)?)
             }
             None => Some(Chain::default()),
         };
@@ -111,29 +127,30 @@ impl Patches {
             .collect()
     }
 
-    /// Passes the current values of cells to `found`. `next` has, for each, the newest patch of its
-    /// leaf, its index, and its value in the leaf.
+    /// Runs the searches together, and passes the current value of each cell to `found`.
     fn prefetch_log(
         &self,
         source: &impl PageSource,
-        mut next: Vec<(u64, usize, Value<'_>)>,
+        mut searches: Vec<ChainSearch<'_>>,
         mut found: impl FnMut(&[u8]),
     ) -> Option<()> {
-        while !next.is_empty() {
-            let keys: Vec<_> = next.iter().map(|(number, ..)| key_of(*number)).collect();
+        while !searches.is_empty() {
+            let keys: Vec<_> = searches.iter().map(|search| key_of(search.patch)).collect();
             let patches = locate_all(source, &self.log, &keys, View::touch_keys)?;
-            for ((number, cell, stored), located) in next.iter_mut().zip(patches) {
-                let Value::Short(bytes) = located?.2 else { return None };
-                let patch = Patch::decode(bytes).filter(|patch| patch.previous < *number)?;
-                *number = patch.previous;
-                if *cell == usize::from(patch.cell) {
+            for (search, located) in searches.iter_mut().zip(patches) {
+                let Value::Short(bytes) = located?.stored else { return None };
+                let patch = Patch::decode(bytes).filter(|patch| patch.previous < search.patch)?;
+                search.patch = patch.previous;
+                if search.cell == usize::from(patch.cell) {
                     found(patch.value);
-                    *number = 0;
-                } else if let (0, Value::Short(value)) = (*number, stored) {
+                    search.patch = 0;
+                } else if search.patch == 0
+                    && let Value::Short(value) = search.stored
+                {
                     found(value);
                 }
             }
-            next.retain(|(number, ..)| *number != 0);
+            searches.retain(|search| search.patch != 0);
         }
         Some(())
     }
@@ -178,7 +195,7 @@ fn locate_all<'a>(
     let mut all = Vec::with_capacity(keys.len());
     for (view, key) in views.into_iter().zip(keys) {
         all.push(match search(source, &view, Kind::Leaf, key.as_ref()).ok()? {
-            Ok(index) => Some((view, index, view.leaf(index)?.value)),
+            Ok(index) => Some(Located { leaf: view, cell: index, stored: view.leaf(index)?.value }),
             Err(_) => None,
         });
     }

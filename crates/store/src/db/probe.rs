@@ -70,8 +70,14 @@ pub fn read_pages(snapshot: &dyn Fn() -> Arc<Snapshot>, lookups: &dyn Fn(&Probe<
 impl<'a> Probe<'a> {
     #[inline]
     fn new(snapshot: &'a Snapshot, is_complete: bool) -> Self {
-        let (known, missing, keys, bytes) = Default::default();
-        Self { snapshot, is_complete, known, missing, keys, bytes }
+        Self {
+            snapshot,
+            is_complete,
+            known: RefCell::default(),
+            missing: RefCell::default(),
+            keys: Cell::new(0),
+            bytes: Cell::new(0),
+        }
     }
 
     /// The probed state. Its own lookups may block.
@@ -109,13 +115,17 @@ impl<'a> Probe<'a> {
     /// Probes what a put of `len` bytes, or a delete, reads besides the old value: the patches of the
     /// key's leaf, and its siblings if it becomes too full or too empty.
     pub fn change(&self, tree: Tree, key: &[u8], len: Option<usize>) -> Option<()> {
-        let root = Some(self.snapshot.root(tree)).filter(|root| root.page != 0)?;
+        let root = self.snapshot.root(tree);
+        if root.page == 0 {
+            return None;
+        }
         let (mut view, _) = tree::load(self, root.page, root.crc, root.height).ok()?;
         let mut siblings = [None, None];
         for level in (1..root.height).rev() {
             let index = tree::child_index(self, &view, key).ok()?;
-            let beside = [index.checked_sub(1), Some(index + 1).filter(|it| *it < view.count())];
-            siblings = beside.map(|index| view.child(index?));
+            let left = if index > 0 { view.child(index - 1) } else { None };
+            let right = view.child(index + 1);
+            siblings = [left, right];
             let child = view.child(index)?;
             (view, _) = tree::load(self, child.page, child.crc, level).ok()?;
         }
@@ -131,7 +141,12 @@ impl<'a> Probe<'a> {
         }
         let patches = self.snapshot.patches(tree);
         let chain = patches.chain_of(self, &view).ok()?;
-        patches.iter(self, view.page()?, chain).try_for_each(|patch| patch.ok().map(drop))
+        for patch in patches.iter(self, view.page()?, chain) {
+            if patch.is_err() {
+                return None;
+            }
+        }
+        Some(())
     }
 
     /// Calls `visit` with the keys between two bounds, until it returns `false` or a leaf is missing.
@@ -143,8 +158,8 @@ impl<'a> Probe<'a> {
         reverse: bool,
         mut visit: impl FnMut(&[u8], usize, Option<&[u8]>) -> bool,
     ) {
-        let roots = (*self.snapshot.root(tree), Patches::default());
-        let mut cursor = Cursor::new(self, roots, bounds, reverse);
+        let root = *self.snapshot.root(tree);
+        let mut cursor = Cursor::new(self, root, Patches::default(), bounds, reverse);
         while self.continues() {
             let continues = match cursor.next_unread() {
                 Ok(Some((key, Value::Short(value)))) => visit(key, value.len(), Some(value)),
@@ -168,7 +183,9 @@ impl<'a> Probe<'a> {
         *self.known.borrow_mut().entry(extent.page).or_insert_with(|| {
             self.bytes.update(|bytes| bytes + extent.len);
             let is_cached = cache.has(extent);
-            self.missing.borrow_mut().extend((!is_cached).then_some(extent));
+            if !is_cached {
+                self.missing.borrow_mut().push(extent);
+            }
             is_cached
         })
     }

@@ -51,7 +51,8 @@ impl Db {
         if rules > self.promised {
             let mut promised = self.promise.lock();
             write(&*self.disk, &self.options.path, rules)?;
-            (*promised, self.promised) = (rules, rules);
+            *promised = rules;
+            self.promised = rules;
         }
         Ok(())
     }
@@ -61,13 +62,15 @@ impl Db {
 /// them at the same time.
 pub(crate) fn write(disk: &dyn Disk, path: &Path, rules: Rules) -> Result<(), StoreError> {
     let Some(region) = disk.open_proven(path, FileKind::Db, 0)? else { return Ok(()) };
-    let (mut metas, mut page, mut is_said) = (Vec::new(), vec![0; PAGE], true);
+    let mut metas = Vec::new();
+    let mut page = vec![0; PAGE];
+    let mut is_promised = true;
     for slot in SLOTS {
         region.read_at(slot * PAGE as u64, &mut page)?;
         metas.extend(Meta::decode(&page));
-        is_said &= Meta::promised(&page).is_none_or(|promised| promised >= rules);
+        is_promised &= Meta::promised(&page).is_none_or(|promised| promised >= rules);
     }
-    if is_said {
+    if is_promised {
         return Ok(());
     }
     if let [only] = &metas[..] {

@@ -50,7 +50,8 @@ impl Db {
     /// # Errors
     /// `Io`. After [`crate::is_no_space`], the corrupt file is still in place.
     pub fn quarantine(&mut self) -> Result<PathBuf, StoreError> {
-        let (disk, path) = (&*self.disk, &self.options.path);
+        let disk = &*self.disk;
+        let path = &self.options.path;
         // The new file comes first, because a full disk must not leave the node without a database.
         let draft = replacement_path(path);
         write_draft(disk, &draft, || {

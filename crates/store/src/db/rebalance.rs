@@ -118,7 +118,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
         fill: Fill,
         new: Surplus<'_>,
     ) -> Result<bool, StoreError> {
-        let (parent, first) = (new.parent, *children.start());
+        let parent = new.parent;
+        let first = *children.start();
         // A patch refers to a cell by its position, which is about to change.
         for index in children.clone() {
             self.merge_child(parent, index)?;
@@ -215,7 +216,10 @@ impl Fill {
                 Self::Even if later > 0 && most > 0 => most.min(middle(cells)),
                 Self::Even | Self::Left => most,
             };
-            cells = cells.get(count..).filter(|_| count > 0)?;
+            if count == 0 {
+                return None;
+            }
+            cells = cells.get(count..)?;
             counts.push(count);
         }
         cells.is_empty().then_some(counts)

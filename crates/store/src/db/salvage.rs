@@ -136,7 +136,8 @@ impl Salvage {
         let meta = damaged.meta(WhichCheckpoint::Newest);
         let meta = meta.ok_or_else(|| lost("it has no intact meta page".into()))?;
         let mut file = NewFile::create(&*self.disk, &self.options, throttle, meta.seq + 1)?;
-        let (mut roots, mut digest) = ([Root::default(); ROOTS], 0_u128);
+        let mut roots = [Root::default(); ROOTS];
+        let mut digest = 0_u128;
         for ((tree, new), old) in Tree::ALL.into_iter().zip(&mut roots).zip(&meta.roots) {
             let mut writing = NewTree::new(tree, meta.state.rules);
             let mut own = damaged;
@@ -181,7 +182,10 @@ fn fill(
     let mut next = Some(low.to_vec());
     let mut is_found = true;
     let is_read = first.read(tree, low, high, &mut |found| {
-        let Some(from) = next.clone().filter(|_| is_found) else { return Ok(()) };
+        if !is_found {
+            return Ok(());
+        }
+        let Some(from) = next.clone() else { return Ok(()) };
         match found {
             Found::Pair(key, value) if *key >= *from && is_below(key, high) => {
                 next = Some([key, &[0]].concat());

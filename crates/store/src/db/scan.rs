@@ -12,7 +12,7 @@ use super::meta::Root;
 use super::page::{Cell, Key, Kind, Value, View};
 use super::patch::{Chain, Patches};
 use super::read_ahead::request_values;
-use super::tree::{self, PageSource};
+use super::tree::{self, Located, PageSource};
 use super::{Snapshot, Tree};
 use crate::error::StoreError;
 pub use keyrange::prefix_end;
@@ -31,7 +31,7 @@ impl<'a> Scan<'a> {
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         reverse: bool,
     ) -> Self {
-        Self(Cursor::new(snapshot, (*snapshot.root(tree), snapshot.patches(tree)), bounds, reverse))
+        Self(Cursor::new(snapshot, *snapshot.root(tree), snapshot.patches(tree), bounds, reverse))
     }
 
     /// The next key and its value; `None` at the end.
@@ -86,7 +86,8 @@ struct CursorPage<'a> {
 impl<'a, S: PageSource> Cursor<'a, S> {
     pub(crate) fn new(
         source: &'a S,
-        (root, patches): (Root, Patches),
+        root: Root,
+        patches: Patches,
         (low, high): (Bound<&[u8]>, Bound<&[u8]>),
         reverse: bool,
     ) -> Self {
@@ -136,9 +137,12 @@ impl<'a, S: PageSource> Cursor<'a, S> {
             let CursorPage { view, position, .. } = top?;
             let index =
                 if self.reverse { position.checked_sub(ahead + 1)? } else { position + ahead };
-            let cell = (index < view.count()).then(|| view.cell(index, kind))??;
+            if index >= view.count() {
+                return None;
+            }
+            let cell = view.cell(index, kind)?;
             let (Key::Short(start) | Key::Long { prefix: start, .. }) = cell.key;
-            (!self.is_beyond(start)).then_some(cell)
+            if self.is_beyond(start) { None } else { Some(cell) }
         })
     }
 
@@ -163,7 +167,7 @@ impl<'a, S: PageSource> Cursor<'a, S> {
                     continue;
                 }
             };
-            let (view, kind, level) = (top.view, top.kind, top.level);
+            let CursorPage { view, kind, level, .. } = *top;
             let damaged = || tree::damaged(source, &view);
             let cell = view.cell(index, kind).ok_or_else(damaged)?;
             if kind == Kind::Branch {
@@ -177,7 +181,8 @@ impl<'a, S: PageSource> Cursor<'a, S> {
                 self.stack.clear();
                 return Ok(None);
             }
-            let value = self.patches.value(source, (&view, self.chain), index, cell.value)?;
+            let located = Located { leaf: view, cell: index, stored: cell.value };
+            let value = self.patches.value(source, located, self.chain)?;
             return Ok(Some((key, value)));
         }
         Ok(None)

@@ -61,9 +61,6 @@ pub struct PinnedCheckpoint {
 
 impl Db {
     /// Pins the last durable checkpoint. `None`: no entry was applied yet.
-    ///
-    /// # Errors
-    /// None today; the signature leaves room for them.
     pub fn pin(&mut self) -> Option<PinnedCheckpoint> {
         let meta = self.durable.meta.clone();
         if meta.state == DbState::default() {
@@ -189,8 +186,12 @@ fn decode(bytes: &[u8]) -> Option<Chunk<'_>> {
         total += pages;
         ranges.push((first, pages));
     }
-    (payload.len() as u64 == total.checked_mul(PAGE as u64)?).then_some(())?;
-    let (seq, n, chunks) = (u64_at(bytes, 8)?, u64_at(bytes, 16)?, u64_at(bytes, 24)?);
+    if payload.len() as u64 != total.checked_mul(PAGE as u64)? {
+        return None;
+    }
+    let seq = u64_at(bytes, 8)?;
+    let n = u64_at(bytes, 16)?;
+    let chunks = u64_at(bytes, 24)?;
     Some(Chunk { seq, n, chunks, ranges, payload })
 }
 
@@ -309,7 +310,8 @@ impl Receiver {
         if meta.pages <= SLOTS[1] || chunk.chunks == 0 || chunk.chunks > meta.pages {
             return Err(self.wrong("it holds an invalid meta page"));
         }
-        (self.chunks, self.next) = (chunk.chunks, 1);
+        self.chunks = chunk.chunks;
+        self.next = 1;
         self.meta = Some(Meta { identity: self.identity, ..meta });
         Ok(())
     }
@@ -321,13 +323,15 @@ impl Receiver {
     /// `Corrupt` if chunks are missing or the database is corrupt. `Io`; on a full disk the file is
     /// removed.
     pub fn finish(self) -> Result<DbState, StoreError> {
-        let (disk, path) = (Arc::clone(&self.disk), self.path.clone());
+        let disk = Arc::clone(&self.disk);
+        let path = self.path.clone();
         self.complete().map_err(|error| abandon(&*disk, &path, error))
     }
 
     fn complete(mut self) -> Result<DbState, StoreError> {
-        let Some(meta) = self.meta.take().filter(|_| self.next == self.chunks) else {
-            return Err(self.wrong("chunks are missing"));
+        let meta = match self.meta.take() {
+            Some(meta) if self.next == self.chunks => meta,
+            Some(_) | None => return Err(self.wrong("chunks are missing")),
         };
         self.out.extend(meta.pages, &[])?;
         self.out.sync_all()?;

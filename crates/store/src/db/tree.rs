@@ -192,11 +192,18 @@ pub(crate) fn find_unpatched<'a, S: PageSource>(
     root: &Root,
     key: &[u8],
 ) -> Result<Option<Value<'a>>, StoreError> {
-    Ok(locate(source, root, key)?.map(|(_, _, value)| value))
+    Ok(locate(source, root, key)?.map(|located| located.stored))
 }
 
-/// A leaf, the index of a cell, and the value there.
-pub(crate) type Located<'a> = (View<'a>, usize, Value<'a>);
+/// Where a key is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Located<'a> {
+    pub(crate) leaf: View<'a>,
+    /// The index of the key's cell in the leaf.
+    pub(crate) cell: usize,
+    /// The value in that cell. A patch may have replaced it.
+    pub(crate) stored: Value<'a>,
+}
 
 /// Finds the cell of a key. Does not allocate.
 pub(crate) fn locate<'a, S: PageSource>(
@@ -218,7 +225,7 @@ pub(crate) fn locate<'a, S: PageSource>(
     match search(source, &view, kind, key)? {
         Ok(index) => {
             let cell = view.leaf(index).ok_or_else(|| damaged(source, &view))?;
-            Ok(Some((view, index, cell.value)))
+            Ok(Some(Located { leaf: view, cell: index, stored: cell.value }))
         }
         Err(_) => Ok(None),
     }
@@ -367,7 +374,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
                 {
                     return self.edit(leaf, |bytes| page::set_value(bytes, index, new));
                 }
-                let (stored, len) = (OwnedKey::of(&cell), cell.raw.len());
+                let stored = OwnedKey::of(&cell);
+                let len = cell.raw.len();
                 self.release(value_run(&cell), &old);
                 self.edit(leaf, |bytes| page::remove(bytes, index, Kind::Leaf))?;
                 (index, stored, Some(len))
@@ -486,14 +494,16 @@ impl<B: PageSource> TreeWriter<'_, B> {
         root: &mut Root,
         change: impl FnOnce(&mut Self, &mut Root) -> T,
     ) -> T {
-        let (before, outer) = (*root, (self.batch.added, self.batch.removed));
-        (self.batch.added, self.batch.removed) = (0, 0);
+        let before = *root;
+        let outer_added = std::mem::take(&mut self.batch.added);
+        let outer_removed = std::mem::take(&mut self.batch.removed);
         let result = change(self, root);
         if before.has_page_count() {
             root.pages =
                 before.pages.saturating_add(self.batch.added).saturating_sub(self.batch.removed);
         }
-        (self.batch.added, self.batch.removed) = outer;
+        self.batch.added = outer_added;
+        self.batch.removed = outer_removed;
         result
     }
 
@@ -791,7 +801,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let mut kind = Kind::Leaf;
         while let Some((page, _)) = path.pop() {
             let view = View::new(self.page(page, 0)?);
-            let (used, count) = (view.used(), view.count());
+            let used = view.used();
+            let count = view.count();
             let Some(&(parent, index)) = path.last() else { break };
             if used >= MERGE_BELOW {
                 return Ok(());
@@ -876,7 +887,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let keys = self.keys_below(to, kind)?;
         self.edit(parent, |bytes| page::set_keys(bytes, left, keys))?;
         self.free(right.page, 1);
-        if let Some(run) = between_run.filter(|_| !moves_down) {
+        if !moves_down && let Some(run) = between_run {
             self.free(run.page, run.pages());
         }
         self.edit(parent, |bytes| page::remove(bytes, left + 1, Kind::Branch))?;

@@ -50,7 +50,8 @@ pub type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl<'a> Txn<'a> {
     pub(crate) fn new(db: &'a mut Db) -> Self {
-        let (roots, state) = (db.current.roots, db.current.state.clone());
+        let roots = db.current.roots;
+        let state = db.current.state.clone();
         let mut batch = PageBatch { pool: std::mem::take(&mut db.pool), ..PageBatch::default() };
         // Even one write copies a path in two trees.
         batch.pages.reserve(8);
@@ -159,10 +160,10 @@ impl Txn<'_> {
         self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
             let value = if tree == Tree::Kv {
-                let Some(((leaf, cell, stored), chain)) = work.locate_prefetched(root, key)? else {
+                let Some((located, chain)) = work.locate_prefetched(root, key)? else {
                     return Ok(None);
                 };
-                work.patches.value(work, (&leaf, chain), cell, stored)?
+                work.patches.value(work, located, chain)?
             } else {
                 let Some(value) = tree::find_unpatched(work, root, key)? else { return Ok(None) };
                 value
@@ -207,10 +208,11 @@ impl Txn<'_> {
         reverse: bool,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        let (mut steps, mut paid) = (self.steps, std::mem::take(&mut self.paid));
+        let mut steps = self.steps;
+        let mut paid = std::mem::take(&mut self.paid);
         steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let mut walk = Cursor::new(work, (*root, work.patches), bounds, reverse);
+            let mut walk = Cursor::new(work, *root, work.patches, bounds, reverse);
             while let Some((key, value)) = walk.next()? {
                 let is_long = value.len() >= LONG_VALUE && steps.limit < u64::MAX;
                 let is_paid = is_long && !paid.insert((tree as u8, key.to_vec()));
@@ -221,7 +223,8 @@ impl Txn<'_> {
             }
             Ok(())
         })?;
-        (self.steps, self.paid) = (steps, paid);
+        self.steps = steps;
+        self.paid = paid;
         self.steps.charge(0)
     }
 
@@ -236,7 +239,7 @@ impl Txn<'_> {
         let mut steps = self.steps;
         steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let mut walk = Cursor::new(work, (*root, work.patches), bounds, false);
+            let mut walk = Cursor::new(work, *root, work.patches, bounds, false);
             while let Some((key, value)) = walk.next_unread()? {
                 if steps.charge(1).is_err() || !visit(key, value.len()) {
                     break;
@@ -404,7 +407,8 @@ impl Txn<'_> {
         self.batch.locations = Locations::default();
         self.changes = 0;
         self.written_keys.clear();
-        (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
+        self.roots = self.db.current.roots;
+        self.state = self.db.current.state.clone();
     }
 
     fn release_pages(&mut self) {
@@ -432,14 +436,16 @@ impl Txn<'_> {
         let due = self.db.merge_due + self.changes;
         self.db.merge_due = self.change(Tree::Kv, |work, root| work.roll(root, due))?;
         let state = std::mem::take(&mut self.state);
-        let (db, batch) = (&mut *self.db, &mut self.batch);
+        let db = &mut *self.db;
+        let batch = &mut self.batch;
         for (page, bytes) in batch.pages.drain() {
             let pages = (bytes.len() / PAGE) as u64;
             db.map.put(page, bytes);
             db.dirty.insert(page, pages);
             db.dirty_pages += pages;
         }
-        let (last, is_writing) = (db.current.pin.id(), db.writer.is_none());
+        let last = db.current.pin.id();
+        let is_writing = db.writer.is_none();
         let (mut retired, mut withheld) = (Vec::new(), Vec::new());
         for (page, pages) in batch.freed.drain(..) {
             db.space.retire(page, pages);

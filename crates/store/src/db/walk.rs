@@ -10,7 +10,7 @@ use super::meta::{BitmapRun, Root, SLOTS};
 use super::page::{Child, KeyCount, Kind, OverflowRun, View};
 use super::patch::{CHAIN_BYTES, Chain, Patches};
 use super::read_ahead::request_values;
-use super::tree::{HEIGHT_MAX, key_run, value_run, whole_key, whole_value};
+use super::tree::{HEIGHT_MAX, Located, key_run, value_run, whole_key, whole_value};
 use super::{DbState, Snapshot, Tree};
 use crate::checksum::crc32c;
 use crate::disk::map::PAGE;
@@ -113,8 +113,10 @@ impl<'a, 's> DbWalk<'a, 's> {
     }
 
     pub(crate) fn wrong(&mut self, what: &'static str, page: u64, why: &str) {
-        let (file, offset) = (self.name.to_owned(), page.saturating_mul(PAGE as u64));
-        let (why, harm) = (why.to_owned(), self.harm);
+        let file = self.name.to_owned();
+        let offset = page.saturating_mul(PAGE as u64);
+        let why = why.to_owned();
+        let harm = self.harm;
         self.about.whole = false;
         self.go_on &=
             self.visitor.wrong(Finding { file, offset, what, why, harm, ..Finding::default() });
@@ -139,11 +141,13 @@ impl<'a, 's> DbWalk<'a, 's> {
                 "has patches that belong to no leaf",
             );
         }
-        let Some(used) = self.used.filter(|_| self.go_on && self.about.whole) else { return };
-        let leaks = used.iter().filter(|page| !self.reached.get(*page));
-        let (first, count) =
-            leaks.fold((None, 0), |(first, count), page| (first.or(Some(page)), count + 1));
-        if let Some(first) = first {
+        if !self.go_on || !self.about.whole {
+            return;
+        }
+        let Some(used) = self.used else { return };
+        let mut leaks = used.iter().filter(|page| !self.reached.get(*page));
+        if let Some(first) = leaks.next() {
+            let count = 1 + leaks.count();
             let why = format!("{count} pages are in use but unreferenced");
             self.harm = Severity::Contradiction;
             self.wrong("bitmap", first, &why);
@@ -153,10 +157,12 @@ impl<'a, 's> DbWalk<'a, 's> {
     /// Records that pages are referred to. `false`: they lie outside of the file, or were referred
     /// to before.
     fn reach(&mut self, what: &'static str, page: u64, pages: u64) -> bool {
-        let end = page.checked_add(pages).filter(|end| *end <= self.end);
-        let Some(end) = end.filter(|_| page != 0) else {
-            self.wrong(what, page, "lies beyond the end of the file");
-            return false;
+        let end = match page.checked_add(pages) {
+            Some(end) if page != 0 && end <= self.end => end,
+            Some(_) | None => {
+                self.wrong(what, page, "lies beyond the end of the file");
+                return false;
+            }
         };
         for page in page..end {
             if self.used.is_some_and(|used| !used.get(page)) {
@@ -174,7 +180,9 @@ impl<'a, 's> DbWalk<'a, 's> {
     }
 
     pub(crate) fn tree(&mut self, number: usize, root: &Root) {
-        (self.tree, self.last, self.entries) = (Tree::ALL.get(number).copied(), None, 0);
+        self.tree = Tree::ALL.get(number).copied();
+        self.last = None;
+        self.entries = 0;
         self.is_index = number == Tree::ALL.len();
         let pages_before = self.about.tree_pages;
         let before = self.about.whole;
@@ -282,11 +290,13 @@ impl<'a, 's> DbWalk<'a, 's> {
 
     /// Verifies the subtree below a cell of `parent`, and the cell's key count.
     fn child(&mut self, parent: u64, child: Child, level: u16, bounds: KeyRange<'_>) {
-        let (entries, whole) = (self.entries, self.about.whole);
+        let entries = self.entries;
+        let whole = self.about.whole;
         self.about.whole = true;
         self.page(child.page, child.crc, level, bounds);
         let found = self.entries - entries;
-        if let Some(counted) = child.keys.exact().filter(|counted| *counted != found)
+        if let Some(counted) = child.keys.exact()
+            && counted != found
             && self.go_on
             && self.about.whole
         {
@@ -316,7 +326,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         let long = key_run(&cell);
         let readable = long.is_none_or(|run| self.run(&run, &|| range((low, high))));
         let key = if readable { whole_key(snapshot, &cell.key).ok() } else { None };
-        let value = value_run(&cell).is_none_or(|run| {
+        let is_value_intact = value_run(&cell).is_none_or(|run| {
             request_values(snapshot, &run, (index + 1..view.count()).map_while(|it| view.leaf(it)));
             let whose =
                 || key.map_or_else(|| range((low, high)), |key| format!("key {}", format_key(key)));
@@ -351,12 +361,13 @@ impl<'a, 's> DbWalk<'a, 's> {
         if !self.is_wanted((Some(key), None)) || self.only.0.is_some_and(|first| key < first) {
             return true;
         }
-        let current = self.patches().value(snapshot, (view, self.chain), index, cell.value);
+        let located = Located { leaf: *view, cell: index, stored: cell.value };
+        let current = self.patches().value(snapshot, located, self.chain);
         if current.is_err() {
             self.lost_patch(page, &format!("key {}", format_key(key)));
         }
         match current.and_then(|current| whole_value(snapshot, &current)) {
-            Ok(found) if value => self.pair(key, &found),
+            Ok(found) if is_value_intact => self.pair(key, &found),
             Ok(_) | Err(_) => self.lost((Some(key), Some(&[key, &[0]].concat()))),
         }
         true
