@@ -17,6 +17,8 @@ pub enum ReplicationState {
     Probe {
         /// An append is in flight, so the leader waits for the response.
         sent: bool,
+        /// The entries of that append, unless it has none or they were lost.
+        entries: Option<ProbeEntries>,
     },
     /// The leader pipelines appends.
     Replicate {
@@ -30,6 +32,14 @@ pub enum ReplicationState {
     },
 }
 
+/// The entries of a probe in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProbeEntries {
+    last: Index,
+    /// The probe was repeated without them.
+    pub(super) is_repeated: bool,
+}
+
 /// What a leader knows about one follower or learner.
 ///
 /// Invariants: `matched < next`; `matched` never shrinks while the leader leads.
@@ -41,10 +51,6 @@ pub struct Progress {
     pub next: Index,
     /// How entries are sent.
     pub flow: ReplicationState,
-    /// The last entry of the probe in flight, if it has entries.
-    pub(super) probed: Option<Index>,
-    /// Whether that probe was repeated without its entries.
-    pub(super) is_repeated: bool,
     /// Ticks since the follower's last message.
     pub silent_ticks: u32,
     /// Ticks since `matched` last grew.
@@ -68,9 +74,7 @@ impl Progress {
         Self {
             matched: Index(0),
             next,
-            flow: ReplicationState::Probe { sent: false },
-            probed: None,
-            is_repeated: false,
+            flow: ReplicationState::Probe { sent: false, entries: None },
             silent_ticks: 0,
             ticks_since_stored: 0,
             has_responded: false,
@@ -96,7 +100,7 @@ impl Progress {
     /// Must the leader wait before it sends more?
     pub(super) fn is_paused(&self, max_inflight: usize) -> bool {
         match &self.flow {
-            ReplicationState::Probe { sent } => *sent,
+            ReplicationState::Probe { sent, .. } => *sent,
             ReplicationState::Replicate { inflight } => inflight.len() >= max_inflight,
             ReplicationState::Snapshot { .. } => true,
         }
@@ -105,9 +109,10 @@ impl Progress {
     /// Records that an append up to `upto` was sent.
     pub(super) fn sent(&mut self, upto: Index) {
         match &mut self.flow {
-            ReplicationState::Probe { sent } => {
-                (*sent, self.is_repeated) = (true, false);
-                self.probed = (upto >= self.next).then_some(upto);
+            ReplicationState::Probe { sent, entries } => {
+                *sent = true;
+                let probed = ProbeEntries { last: upto, is_repeated: false };
+                *entries = (upto >= self.next).then_some(probed);
             }
             ReplicationState::Replicate { inflight } => {
                 if upto >= self.next {
@@ -125,8 +130,13 @@ impl Progress {
     /// may cover entries that the follower has never compared with this leader's. They can differ if a
     /// rolled-back cluster has reused a term, so the entries are sent once more.
     pub(super) fn verified_part(&self, matched: Index) -> Index {
-        let is_beyond = self.probed.is_some_and(|upto| matched > upto);
-        if self.is_repeated && is_beyond { self.next.prev() } else { matched }
+        let is_unverified =
+            self.probe_entries().is_some_and(|it| it.is_repeated && matched > it.last);
+        if is_unverified { self.next.prev() } else { matched }
+    }
+
+    pub(super) fn probe_entries(&self) -> Option<ProbeEntries> {
+        if let ReplicationState::Probe { entries, .. } = self.flow { entries } else { None }
     }
 
     /// Records that the follower has the log up to `matched`. The leader's log begins after `base`.
@@ -137,14 +147,13 @@ impl Progress {
         self.matched = self.matched.max(matched);
         let caught = self.matched;
         let is_probe_answer = matched.next() >= self.next;
-        if self.is_repeated && matched.next() == self.next {
-            // It answers the repetition, so the entries of the probe were probably lost.
-            self.probed = None;
-        }
+        let answers_empty_probe = matched.next() == self.next;
         self.next = self.next.max(caught.next());
         match &mut self.flow {
             // A stale response does not complete the probe.
-            ReplicationState::Probe { .. } => {
+            ReplicationState::Probe { entries, .. } => {
+                // If it answers the repetition, the entries of the probe were probably lost.
+                entries.take_if(|it| it.is_repeated && answers_empty_probe);
                 if is_probe_answer {
                     self.replicate();
                 }
@@ -165,7 +174,7 @@ impl Progress {
     /// Starts pipelining the entries after `matched`, or after those of the probe, of which a
     /// response may cover only a part.
     fn replicate(&mut self) {
-        let probed = self.probed.take().filter(|upto| *upto > self.matched);
+        let probed = self.probe_entries().map(|it| it.last).filter(|last| *last > self.matched);
         self.next = probed.unwrap_or(self.matched).next();
         self.flow = ReplicationState::Replicate { inflight: VecDeque::from_iter(probed) };
     }
@@ -173,8 +182,12 @@ impl Progress {
     /// Starts probing for the match point at `next`.
     pub(super) fn probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
-        self.flow = ReplicationState::Probe { sent: false };
-        self.probed = None;
+        self.flow = ReplicationState::Probe { sent: false, entries: None };
+    }
+
+    /// Sends nothing more until the follower's next heartbeat response, and probes then.
+    pub(super) fn pause(&mut self) {
+        self.flow = ReplicationState::Probe { sent: true, entries: None };
     }
 
     /// Whether this rejection of the append after `prev` is current. A stale one would undo
@@ -185,7 +198,7 @@ impl Progress {
             return false;
         }
         match self.flow {
-            ReplicationState::Probe { sent } => sent && prev.next() == self.next,
+            ReplicationState::Probe { sent, .. } => sent && prev.next() == self.next,
             ReplicationState::Replicate { .. } => prev < self.next,
             ReplicationState::Snapshot { .. } => false,
         }

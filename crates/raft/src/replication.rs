@@ -177,7 +177,7 @@ impl Raft {
                     progress.flow = ReplicationState::Snapshot { pending: self.terms.base().index };
                     out.snapshots.push(to);
                 } else {
-                    progress.flow = ReplicationState::Probe { sent: true };
+                    progress.pause();
                 }
                 return;
             };
@@ -212,7 +212,7 @@ impl Raft {
         };
         let (upto, read_seq) = (prev.index, leader.rounds.seq());
         let (commit, term) = (self.commit, self.hard.term);
-        let repeats_probe = progress.probed.is_some();
+        let repeats_probe = progress.probe_entries().is_some();
         out.replicate.push(Replicate { to, prev, upto, commit, read_seq, term, repeats_probe });
     }
 
@@ -351,11 +351,11 @@ impl Raft {
         let Some(progress) = self.heard(from, read_seq) else { return };
         let is_behind = progress.matched < last;
         match &mut progress.flow {
-            ReplicationState::Probe { .. } if progress.probed.is_some() => {
-                progress.is_repeated = true;
+            ReplicationState::Probe { entries: Some(entries), .. } => {
+                entries.is_repeated = true;
                 self.probe_window(from, out);
             }
-            ReplicationState::Probe { sent } => {
+            ReplicationState::Probe { sent, entries: None } => {
                 *sent = false;
                 self.replicate(from, out);
             }
@@ -371,12 +371,11 @@ impl Raft {
     pub(super) fn unreachable(&mut self, peer: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
-        match progress.flow {
-            ReplicationState::Probe { .. } => progress.probed = None,
+        match &mut progress.flow {
+            ReplicationState::Probe { entries, .. } => *entries = None,
             ReplicationState::Replicate { .. } => {
                 progress.probe(progress.matched.next());
-                // Sending resumes after the follower's next heartbeat response.
-                progress.flow = ReplicationState::Probe { sent: true };
+                progress.pause();
             }
             ReplicationState::Snapshot { .. } => {}
         }

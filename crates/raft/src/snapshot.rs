@@ -80,9 +80,8 @@ impl Raft {
             progress.probe(last.index.next());
             self.replicate(to, out);
         } else {
-            // Back off until the follower's next heartbeat response.
             progress.probe(progress.matched.next());
-            progress.flow = ReplicationState::Probe { sent: true };
+            progress.pause();
         }
     }
 }

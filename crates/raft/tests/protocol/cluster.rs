@@ -533,8 +533,8 @@ fn members_text(host: &Host) -> String {
 
 fn progress_text((id, progress): (NodeId, &raft::progress::Progress)) -> String {
     let flow = match &progress.flow {
-        ReplicationState::Probe { sent: true } => "probe, waits".into(),
-        ReplicationState::Probe { sent: false } => "probe".into(),
+        ReplicationState::Probe { sent: true, .. } => "probe, waits".into(),
+        ReplicationState::Probe { sent: false, .. } => "probe".into(),
         ReplicationState::Replicate { inflight } => {
             format!("replicate, {} under way", inflight.len())
         }

@@ -138,7 +138,7 @@ fn a_read_index_for_a_request_that_was_not_sent_yet_serves_no_read() {
 }
 
 #[test]
-fn the_nearest_of_the_most_caught_up_voters_is_the_successor() {
+fn the_nearest_of_the_most_caught_up_voters_is_the_target() {
     let mut one = One::new(3, 1, &[]);
     one.elect(3);
     one.host.raft.set_distance(NodeId(3), 8);

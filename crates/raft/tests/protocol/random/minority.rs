@@ -76,7 +76,7 @@ impl Sim {
     }
 
     /// In a healthy cluster, cuts off a leader that has just appended a configuration, and then its
-    /// successor. Each may still reach one node. The logs then disagree about the members.
+    /// next leader. Each may still reach one node. The logs then disagree about the members.
     pub(super) fn interrupt_change(&mut self) {
         let (before, first) = (self.seen.members.clone(), self.next_config_append());
         let Some(first) = first else { return };
@@ -85,12 +85,12 @@ impl Sim {
         let changed =
             self.nodes.iter().copied().find(|id| before.is_voter(*id) != after.is_voter(*id));
         self.cut_off(first, changed);
-        let successor = self.run_until(self.now + STEP_TICKS * TICK, |sim| {
+        let next_leader = self.run_until(self.now + STEP_TICKS * TICK, |sim| {
             let mut nodes = sim.hosts.values().map(|host| &host.raft);
             nodes.find(|raft| raft.is_leader() && raft.term() > term).map(raft::Raft::id)
         });
-        if let Some(successor) = successor {
-            self.cut_off(successor, changed);
+        if let Some(next_leader) = next_leader {
+            self.cut_off(next_leader, changed);
             self.run_until(self.now + 10 * TICK, |_| None::<()>);
         }
     }
