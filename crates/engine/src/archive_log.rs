@@ -40,7 +40,8 @@ impl ArchiveLog {
     /// was dropped or is corrupt. Blocks on the disk.
     #[must_use]
     pub fn read(&self, first: u64, last: u64, bytes: usize) -> Vec<u8> {
-        let (mut frames, mut next) = (Vec::new(), Index(first));
+        let mut frames = Vec::new();
+        let mut next = Index(first);
         while frames.len() < bytes
             && let Some((slices, end)) = self.reader.frames(next, Index(last), LOOKUP_BYTES)
         {

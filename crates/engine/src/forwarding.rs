@@ -46,7 +46,8 @@ pub fn decode_reply(mut bytes: Bytes) -> Option<Attempt> {
     Some(match bytes.try_get_u8().ok()? {
         5 => {
             let steps = bytes.try_get_u64_le().ok()?;
-            let (revision, time_ms) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            let revision = bytes.try_get_u64_le().ok()?;
+            let time_ms = bytes.try_get_u64_le().ok()?;
             Ok((Applied::decode(&bytes)?, WriteReceipt { revision, time_ms, steps }))
         }
         1 => Err(WriteError::NotLeader(None)),

@@ -64,13 +64,15 @@ impl LaterAccounts {
             && !earlier.requires_authentication()
             && narrowed.requires_authentication();
         if is_open_again {
-            (narrowed.enabled, narrowed.required) = (false, false);
+            narrowed.enabled = false;
+            narrowed.required = false;
         }
         let mut lines = earlier.describe_withdrawal(&narrowed, &self.accounts, now_ms);
         if let Some(newest) = self.accounts.last() {
             lines.extend(narrowed.describe_lost_extensions(newest, now_ms));
         }
-        let (old, new) = (earlier.encode::<Bytes>(), narrowed.encode::<Bytes>());
+        let old = earlier.encode::<Bytes>();
+        let new = narrowed.encode::<Bytes>();
         let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let changed = names.into_iter().filter(|name| old.get(*name) != new.get(*name));
         let rows = changed.map(|name| (name.clone(), new.get(name).cloned())).collect();

@@ -223,7 +223,9 @@ fn add(
         }
         // This voter was excluded from the bootstrap and is joining now. It has never voted, so its
         // incarnation can simply be added.
-        if let Some(incarnation) = incarnation.filter(|_| !target.incarnations.contains_key(&id)) {
+        if let Some(incarnation) = incarnation
+            && !target.incarnations.contains_key(&id)
+        {
             target.incarnations.insert(id, incarnation);
             target.addresses.insert(id, url.to_owned());
             return Ok(());

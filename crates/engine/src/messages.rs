@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 use super::core::page_job::{PageJob, PagesFor};
 use super::membership::{MemberChange, MembershipError, TransferError};
-use crate::write::WriteResult;
+use crate::write::{WriteError, WriteResult};
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
 use store::disk::map::AppendMap;
@@ -108,9 +108,12 @@ pub struct Arrived<W> {
 /// The core's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The result of a command, and the steps that applying it took. A membership change whose
-    /// entry is lost also gets this error.
-    Write(WriteResult, u64),
+    /// The result of a command. A membership change whose entry is lost also gets an error in this form.
+    Write {
+        result: WriteResult,
+        /// The work of applying the command.
+        steps: u64,
+    },
     /// This node has applied everything that a linearizable read must see.
     Readable,
     /// The read could not be confirmed. The leader, if this node knows one.
@@ -122,6 +125,14 @@ pub enum Answer {
     Defragmented(Result<Defragmented, DefragError>),
     /// The voter that leadership is being moved to, or why it is not moved.
     HandingOver(Result<NodeId, TransferError>),
+}
+
+impl Answer {
+    /// The response to a command that was not applied here.
+    #[must_use]
+    pub fn failed_write(error: WriteError) -> Self {
+        Self::Write { result: Err(error), steps: 0 }
+    }
 }
 
 /// The lane of a packet.

@@ -71,7 +71,8 @@ pub struct Parts {
 /// log and database contradict each other.
 pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recovered), StoreError> {
     let OpenOptions { fresh, members, joined, log, db, mut raft, rules } = options;
-    let (log_dir, db_path) = (log.dir.clone(), db.path.clone());
+    let log_dir = log.dir.clone();
+    let db_path = db.path.clone();
     disk.make_dir(&parent(&db_path))?;
     disk.make_dir(&log_dir)?;
     // As in the log, this makes sure that a later crash does not undo a rename.
@@ -139,7 +140,8 @@ fn base_members(
     db: &Db,
     initial: &Membership,
 ) -> (Membership, Index) {
-    let (applied, stored) = (db.state().applied.index, &db.state().membership);
+    let applied = db.state().applied.index;
+    let stored = &db.state().membership;
     match log.members() {
         Some(noted) if applied < recovered.base.index => {
             (membership_of(&noted.membership, initial), noted.at.index)
@@ -193,7 +195,8 @@ fn agree(
     dir: &std::path::Path,
     alone: bool,
 ) -> Result<(), StoreError> {
-    let (applied, chain) = (db.state().applied, db.state().chain);
+    let applied = db.state().applied;
+    let chain = db.state().chain;
     if let Some(pending) = recovered.pending_install.take() {
         if pending.last == applied {
             let held = log.reader().term_at(applied.index) == Some(applied.term)
@@ -253,7 +256,9 @@ fn begin_after(
     chain: u64,
 ) -> Result<(), StoreError> {
     log.reset(applied, chain)?;
-    (recovered.base, recovered.base_chain, recovered.last) = (applied, chain, applied);
+    recovered.base = applied;
+    recovered.base_chain = chain;
+    recovered.last = applied;
     recovered.runs.clear();
     recovered.configs.clear();
     Ok(())

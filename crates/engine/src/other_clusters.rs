@@ -47,7 +47,9 @@ impl OtherClusters {
     /// Records the successor, but only once, so that an operator can delete the marker and then restart
     /// the node.
     pub fn save(&mut self, dir: &DataDir) -> Result<(), StoreError> {
-        if let Some(successor) = self.successor.as_ref().filter(|_| !self.is_saved) {
+        if let Some(successor) = &self.successor
+            && !self.is_saved
+        {
             let marker = successor.encode(&self.own.to_string());
             dir.write(Marker::Successor, marker.as_bytes())?;
             self.is_saved = true;

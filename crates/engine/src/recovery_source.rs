@@ -66,7 +66,8 @@ pub fn entries_to_read(
     survivor_chain: impl Fn(Index) -> Option<u64>,
     archive: &ArchivedLog,
 ) -> Option<RangeInclusive<u64>> {
-    let (committed, last) = (survivor.committed.index, survivor.last.index);
+    let committed = survivor.committed.index;
+    let last = survivor.last.index;
     let is_needed = match archive.first_difference(survivor_chain) {
         Some(index) => index > committed,
         None => archive.chains.keys().any(|index| *index > last),

@@ -163,7 +163,9 @@ async fn wait_for_rules(handle: &Handle, rules: Rules, timeout: Duration) -> Res
         return Ok(());
     }
     let status = handle.status();
-    status.leader.ok_or(WriteError::NoLeader)?;
+    if status.leader.is_none() {
+        return Err(WriteError::NoLeader.into());
+    }
     let remedy = if status.upgrade_held {
         "the upgrade is held until `mmapctl cluster upgrade --finalize`"
     } else {

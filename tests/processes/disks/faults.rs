@@ -125,7 +125,8 @@ impl Alone {
             checkpoint_dirty_bytes: 64 << 10,
             checkpoint_ample_bytes: 0,
             checkpoint_ticks: 40,
-            active_ticks: 80,
+            removed_ticks: 40,
+            page_read_ticks: 400,
             absent_ticks: 1_000,
             log_max_bytes: 64 << 10,
             page_readers: 32,
@@ -379,7 +380,7 @@ fn victim() {
         match order {
             Some(order) => {
                 let answer = alone.order(number, &order).unwrap();
-                assert!(matches!(answer, Answer::Write(Ok(_), _)), "{answer:?}");
+                assert!(matches!(answer, Answer::Write { result: Ok(_), .. }), "{answer:?}");
             }
             None => alone.happen(Event::Defragment(number)).unwrap(),
         }
@@ -458,7 +459,10 @@ fn judge(dir: &Path, acknowledged: u64, what: &str) {
         prev: false,
     };
     let answer = alone.order(9999, &again).unwrap();
-    assert!(matches!(answer, Answer::Write(Ok(Applied::Deleted { .. }), _)), "{what}: {answer:?}");
+    assert!(
+        matches!(answer, Answer::Write { result: Ok(Applied::Deleted { .. }), .. }),
+        "{what}: {answer:?}"
+    );
 }
 
 #[test]

@@ -63,7 +63,10 @@ fn costly_entries_are_applied_in_separate_steps_with_heartbeats_between() {
 
     for waiter in waiters {
         let answer = &lab.answers[&waiter];
-        assert!(matches!(answer, Answer::Write(Ok(Applied::Txn { .. }), 200..)), "{answer:?}");
+        assert!(
+            matches!(answer, Answer::Write { result: Ok(Applied::Txn { .. }), steps: 200.. }),
+            "{answer:?}"
+        );
     }
     for (id, (before, after)) in (1..).zip(before.into_iter().zip(steps(&lab))) {
         assert_eq!(lab.nodes[&id].core.applied(), lab.raft(1).last().index);

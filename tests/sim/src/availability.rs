@@ -55,7 +55,10 @@ fn a_leader_steps_down_if_the_stalled_sync_has_no_entries() {
     let put = lab.put(1, "second", "2");
     lab.wait_ms(&ALL, 2_500);
     assert!(lab.leads(2) || lab.leads(3));
-    assert!(matches!(lab.answers.get(&put), Some(Answer::Write(Err(WriteError::NotLeader(_)), _))));
+    assert!(matches!(
+        lab.answers.get(&put),
+        Some(Answer::Write { result: Err(WriteError::NotLeader(_)), .. })
+    ));
 }
 
 #[test]
@@ -69,7 +72,10 @@ fn requests_do_not_wait_for_the_stalled_disk_of_a_leader() {
     assert!(lab.is_written(written), "{:?}", lab.answers.get(&written));
     assert!(lab.get(2, "first").is_some());
     let answer = lab.answers.get(&unwritten);
-    assert!(matches!(answer, Some(Answer::Write(Err(WriteError::NotLeader(_)), _))), "{answer:?}");
+    assert!(
+        matches!(answer, Some(Answer::Write { result: Err(WriteError::NotLeader(_)), .. })),
+        "{answer:?}"
+    );
 
     lab.wait_ms(&ALL, 2_500);
     assert_eq!(unavailable(&lab), [Some(Unavailable::DiskStalled), None, None]);

@@ -74,7 +74,10 @@ fn cluster_without_any_file_confirms_reads_and_rejects_writes() {
     check_paths(&mut lab, 1);
     lab.go_on(&ALL, 200);
     let put = lab.put(1, "color", "blue");
-    assert!(matches!(lab.answers[&put], Answer::Write(Err(WriteError::Unavailable(_)), _)));
+    assert!(matches!(
+        lab.answers[&put],
+        Answer::Write { result: Err(WriteError::Unavailable(_)), .. }
+    ));
     for id in ALL {
         assert!(matches!(request(&mut lab, id, |it| Event::Read(vec![it])), Answer::Readable));
         let compacted = request(&mut lab, id, Event::Defragment);

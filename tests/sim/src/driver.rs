@@ -45,7 +45,7 @@ fn a_write_that_a_snapshot_jumped_over_is_not_called_undone() {
     lab.cut.clear();
     lab.go_on(&[1, 2, 3], 120);
     assert_eq!(lab.get(1, "color").as_deref(), Some("blue"));
-    assert_eq!(lab.answers.get(&put), Some(&Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
+    assert_eq!(lab.answers.get(&put), Some(&Answer::failed_write(WriteError::LEADER_CHANGED)));
 }
 
 /// Raft's figure 8 with five nodes. The entries of n1 were cut off its own log, and n1 leads again
@@ -78,7 +78,7 @@ fn a_write_whose_place_is_taken_may_still_happen() {
     assert_eq!(lab.get(3, "lost2").as_deref(), Some("1"), "it happened after all");
     assert_eq!(
         told,
-        Some(Answer::Write(Err(WriteError::LEADER_CHANGED), 0)),
+        Some(Answer::failed_write(WriteError::LEADER_CHANGED)),
         "so nobody may have been told that it did not"
     );
 }

@@ -23,7 +23,7 @@ fn write(lab: &mut Lab, nth: u64) -> bool {
     let plain = Request::decode(&put("key", "value", Lifetime::Endless)).unwrap();
     lab.waiters += 1;
     lab.event(1, Event::Propose(vec![(lab.waiters, Request { idempotency, ..plain }.encode())]));
-    matches!(lab.answers[&lab.waiters], Answer::Write(Ok(Applied::Replayed(_)), _))
+    matches!(lab.answers[&lab.waiters], Answer::Write { result: Ok(Applied::Replayed(_)), .. })
 }
 
 /// A single node whose clock runs, and whose results take several times their limit.

@@ -311,7 +311,8 @@ impl Lab {
             checkpoint_dirty_bytes: if tiny { 1 << 20 } else { 1 << 40 },
             checkpoint_ample_bytes: 0,
             checkpoint_ticks: if tiny { 80 } else { u64::MAX >> 1 },
-            active_ticks: 20,
+            removed_ticks: 10,
+            page_read_ticks: 100,
             absent_ticks: 1_000,
             log_max_bytes: 16 << 10,
             page_readers: 32,
@@ -705,7 +706,7 @@ impl Lab {
     }
 
     pub(crate) fn is_written(&self, waiter: u64) -> bool {
-        matches!(self.answers.get(&waiter), Some(Answer::Write(Ok(_), _)))
+        matches!(self.answers.get(&waiter), Some(Answer::Write { result: Ok(_), .. }))
     }
 
     pub(crate) fn get(&self, id: u64, key: &str) -> Option<String> {

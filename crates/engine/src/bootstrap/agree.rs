@@ -79,7 +79,8 @@ impl InitialMember {
             ));
         }
         let without: BTreeSet<u64> = self.without.union(ids).copied().collect();
-        let (left, all) = (self.members.len() - without.len(), self.members.len());
+        let left = self.members.len() - without.len();
+        let all = self.members.len();
         if left <= all / 2 {
             return Err(format!(
                 "{left} of {all} initial members are not a quorum, so no write could succeed"
@@ -118,8 +119,10 @@ impl InitialMember {
         let mut completed = all.values().filter_map(BootstrapReply::completed);
         let ours = completed.find(|it| it.incarnations.get(&self.id) == Some(&self.incarnation));
         let Some(first) = ours else { return false };
-        (self.without, self.incarnations) = (first.without.clone(), first.incarnations.clone());
-        (self.name, self.members) = (first.name.clone(), first.members.clone());
+        self.without = first.without.clone();
+        self.incarnations = first.incarnations.clone();
+        self.name = first.name.clone();
+        self.members = first.members.clone();
         self.agree_on_first(first);
         self.bootstrapped = true;
         true
@@ -170,7 +173,8 @@ impl InitialMember {
         } else if other.name != self.name {
             format!("has the cluster name {:?}, but this node has {:?}", other.name, self.name)
         } else if other.members != self.members {
-            let (theirs, ours) = (listed(&other.members), listed(&self.members));
+            let theirs = listed(&other.members);
+            let ours = listed(&self.members);
             format!("has a different member list: {theirs}; this node has: {ours}")
         } else if other.without.contains(&self.id) {
             "bootstraps the cluster without this node, which can join afterwards".to_owned()

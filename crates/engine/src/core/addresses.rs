@@ -167,7 +167,8 @@ impl<W> Core<W> {
     }
 
     fn announced_address(&self, id: NodeId) -> Option<&str> {
-        let (announced, membership) = (self.addresses.announced.get(&id)?, self.raft.membership());
+        let announced = self.addresses.announced.get(&id)?;
+        let membership = self.raft.membership();
         let leads = id != self.us.node && self.raft.leader() == Some(id);
         let is_current = leads || announced.instead_of.as_ref() == membership.addresses.get(&id);
         // A leader has missed no replacement, and must store only the addresses of members.

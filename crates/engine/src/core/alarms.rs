@@ -44,8 +44,8 @@ impl<W> Core<W> {
             (Alarm::LogLost, self.raft.is_amnesiac()),
             (Alarm::DatabaseDamaged, self.db.is_suspect()),
             (Alarm::DatabaseRebuilding, self.is_rebuilding()),
-            (Alarm::DiskDamage, self.health.disk_damage),
-            (Alarm::DigestMismatch, self.health.digests.is_disputed()),
+            (Alarm::DiskDamage, self.findings.has_damage()),
+            (Alarm::DigestMismatch, self.digests.is_disputed()),
             (Alarm::EntriesReplaced, !self.replaced().is_empty()),
             (Alarm::FilesDisplaced, self.is_displaced()),
             (Alarm::NotAMember, !self.is_member() && !self.replays_older_members()),
@@ -84,8 +84,8 @@ impl<W> Core<W> {
             || self.page_reads.running() > 0
             || self.next_rules().is_some();
         // Clock skew and stalled learners need no repair work.
-        let is_ill = self.health.stateless
-            || self.health.rewrite_db_at.is_some()
+        let is_ill = self.rebuild.is_stateless()
+            || self.findings.plans_database_rewrite()
             || self
                 .alarms()
                 .iter()

@@ -73,7 +73,8 @@ impl<W> Core<W> {
                     Err(error) => return Err(error),
                 };
             if is_overdue {
-                (budget, self.costly_until_tick) = (0, self.ticks + COSTLY_TICKS);
+                budget = 0;
+                self.costly_until_tick = self.ticks + COSTLY_TICKS;
             }
             let Some(upto) = outcomes.last().map(|(id, ..)| id.index) else {
                 self.read_pages_of_next(actions);
@@ -114,11 +115,9 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.advance_defrag();
-        let applied = self.applied;
-        let mut readable = std::mem::take(&mut self.readable);
-        let ready = readable.extract_if(.., |(index, _)| *index <= applied);
-        actions.answers.extend(ready.map(|(_, waiter)| (waiter, self.confirmed_read())));
-        self.readable = readable;
+        let answer = self.confirmed_read();
+        let readable = self.reads.take_readable(self.applied);
+        actions.answers.extend(readable.map(|waiter| (waiter, answer.clone())));
         Ok(())
     }
 
@@ -128,8 +127,8 @@ impl<W> Core<W> {
         if !self.raft.is_leader() {
             return Ok(());
         }
-        self.next_read += 1;
-        self.step_raft(Input::Read { token: self.next_read }, actions)
+        let token = self.reads.next_token();
+        self.step_raft(Input::Read { token }, actions)
     }
 
     /// Ends the next batch before any entry that trims the history. If the batch starts with such
@@ -151,7 +150,7 @@ impl<W> Core<W> {
     /// Is there an entry that can be applied now?
     pub(super) fn can_apply(&self) -> bool {
         self.applied < self.commit
-            && self.has_usable_database()
+            && self.rebuild.has_usable_database()
             && !self.page_reads.is_waiting(self.applied.next())
             && !self.is_ahead_of_the_disk()
             && self.damaged_ahead() != Some(self.applied.next())
@@ -178,19 +177,19 @@ impl<W> Core<W> {
         steps: u64,
         actions: &mut Actions<W>,
     ) {
-        while self.proposals.front().is_some_and(|first| first.id.index <= id.index) {
-            let proposal = self.proposals.pop_front().expect("just seen");
+        while let Some(proposal) = self.proposals.pop_up_to(id.index) {
             let answer = if proposal.id == id {
                 let latency = self.now.mono_us.saturating_sub(proposal.since_us);
                 actions.measured.commit_latency_us.push(latency);
                 // The only clients that wait for an entry without a command are those that change
                 // the membership.
-                applied
-                    .clone()
-                    .map_or(Answer::Changed(Ok(id.index)), |it| Answer::Write(Ok(it), steps))
+                match applied.clone() {
+                    Some(applied) => Answer::Write { result: Ok(applied), steps },
+                    None => Answer::Changed(Ok(id.index)),
+                }
             } else {
                 // Another entry was committed at this index, so this proposal never will be.
-                Answer::Write(Err(WriteError::NotLeader(self.raft.leader())), 0)
+                Answer::failed_write(WriteError::NotLeader(self.raft.leader()))
             };
             actions.answers.push((proposal.waiter, answer));
         }

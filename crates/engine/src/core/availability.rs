@@ -27,9 +27,7 @@ pub(super) const STALL_US: u64 = 3_000_000;
 impl<W> Core<W> {
     #[must_use]
     pub fn unavailable(&self) -> Option<Unavailable> {
-        let timeout = u64::from(self.options.active_ticks);
-        // A lagging peer may wrongly report a new member as removed, so allow time for an election.
-        if self.ticks - self.member_at_tick > timeout / 2 {
+        if self.ticks - self.member_at_tick > u64::from(self.options.removed_ticks) {
             return Some(Unavailable::Removed);
         }
         if self.lags_while_displaced() {
@@ -58,8 +56,7 @@ impl<W> Core<W> {
             self.answer_committed(actions);
         }
         if self.unavailable().is_some() {
-            let unconfirmed = std::mem::take(&mut self.reads).into_values().flatten();
-            let waiters = unconfirmed.chain(self.readable.drain(..).map(|(_, waiter)| waiter));
+            let waiters = self.reads.take_all();
             actions.answers.extend(waiters.map(|waiter| (waiter, Answer::NotReadable(None))));
         }
     }
@@ -68,11 +65,12 @@ impl<W> Core<W> {
     /// batch that is then dropped, so the database never gets ahead of the durable log.
     fn answer_committed(&mut self, actions: &mut Actions<W>) {
         let upto = self.raft.commit().min(self.log.written().index);
-        let is_waiting = self.proposals.front().is_some_and(|first| first.id.index <= upto);
+        let is_waiting = self.proposals.has_any_up_to(upto);
         if !is_waiting || self.applied < self.commit || self.is_rebuilding() {
             return;
         }
-        let (mut txn, mut outcomes) = (self.db.begin().preview(), Vec::new());
+        let mut txn = self.db.begin().preview();
+        let mut outcomes = Vec::new();
         let budget = apply_budget(&self.options.limits);
         for index in (self.applied.0 + 1..=upto.0.min(self.applied.0 + APPLY_MAX)).map(Index) {
             // The entry in the files may be about to be replaced.
@@ -101,13 +99,9 @@ impl<W> Core<W> {
     /// Rejects proposals from `first` on that a new leader replaced before they were written to the
     /// log.
     pub(super) fn release_unwritten(&mut self, first: Index, actions: &mut Actions<W>) {
-        while let Some(gone) =
-            self.proposals.pop_back_if(|it| !it.may_survive && it.id.index >= first)
-        {
-            actions.answers.push((
-                gone.waiter,
-                Answer::Write(Err(WriteError::NotLeader(self.raft.leader())), 0),
-            ));
+        while let Some(gone) = self.proposals.pop_unwritten_from(first) {
+            let error = WriteError::NotLeader(self.raft.leader());
+            actions.answers.push((gone.waiter, Answer::failed_write(error)));
         }
     }
 }

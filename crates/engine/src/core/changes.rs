@@ -26,12 +26,14 @@ impl<W> Core<W> {
     pub(super) fn change_members(
         &mut self,
         waiter: W,
-        (change, author): (MemberChange, String),
+        change: MemberChange,
+        author: String,
         patience: Duration,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         let patience_us = u64::try_from(patience.as_micros()).unwrap_or(u64::MAX);
-        let (since_tick, until_us) = (self.ticks, self.now.mono_us.saturating_add(patience_us));
+        let since_tick = self.ticks;
+        let until_us = self.now.mono_us.saturating_add(patience_us);
         self.attempt_change(ChangeRequest { waiter, change, author, since_tick, until_us }, actions)
     }
 
@@ -51,16 +53,14 @@ impl<W> Core<W> {
         request: ChangeRequest<W>,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        self.authors.members.clone_from(&request.author);
         let outcome = match self.target_of(&request.change) {
-            Ok(target) => self.reconfigure(target, request.since_tick, actions)?,
+            Ok(target) => self.reconfigure(target, &request.author, request.since_tick, actions)?,
             Err(why) => Err(why),
         };
-        self.authors.members.clear();
         let is_join = matches!(request.change, MemberChange::Add { .. } | MemberChange::Admit(_));
         let error = match outcome {
             Ok(first) => {
-                self.wait_for(first, vec![request.waiter], actions);
+                self.proposals.add(first, vec![request.waiter], self.now.mono_us, actions);
                 return Ok(());
             }
             Err(MembershipError::NoEvidence(_)) if self.now.mono_us < request.until_us => {

@@ -269,7 +269,7 @@ impl<W> Core<W> {
         self.checkpoints.is_due(Usage::from(&self.db), self.ticks, self.ticks - self.wrote_at_tick)
             && !self.is_swapping()
             && self.arrived.is_none()
-            && self.has_usable_database()
+            && self.rebuild.has_usable_database()
     }
 
     pub(super) fn checkpoint_when_due(

@@ -6,25 +6,28 @@ use super::Core;
 use raft::types::{Index, Membership, NodeId, Rules};
 use state::{ClusterEvent, EventKind};
 
-/// Who requested the entries that the leader is about to write.
+/// The last request to finalize an upgrade. The leader names its author in the entry that follows.
 #[derive(Debug, Default)]
-pub(super) struct Authors {
-    /// Set only while a requested membership change is being staged.
-    pub(super) members: String,
-    pub(super) upgrade: String,
-    /// The tick at which the request to finalize the upgrade lapses.
-    pub(super) upgrade_until: u64,
+pub(super) struct UpgradeRequest {
+    author: String,
+    /// The tick at which it lapses.
+    until: u64,
+}
+
+impl UpgradeRequest {
+    pub(super) fn new(author: String, until: u64) -> Self {
+        Self { author, until }
+    }
 }
 
 impl<W> Core<W> {
     /// The payload of the configuration that the protocol has appended at `index`.
-    pub(super) fn config_payload(&self, index: Index) -> Vec<u8> {
+    pub(super) fn config_payload(&self, index: Index, author: &str) -> Vec<u8> {
         let new = self.raft.membership_at(index);
         let detail = describe(self.raft.membership_at(index.prev()), new);
         if detail.is_empty() {
             return wire::encode_membership(new);
         }
-        let author = &self.authors.members;
         let event = ClusterEvent::new(EventKind::MembersChanged, self.now.wall_ms, author, &detail);
         wire::encode_membership_with_event(new, &event.encode())
     }
@@ -33,13 +36,13 @@ impl<W> Core<W> {
     pub(super) fn rules_payload(&self, next: Rules) -> Vec<u8> {
         let mut payload = next.encode().to_vec();
         let active = self.rules_after(self.raft.last().index);
-        let is_requested = self.ticks < self.authors.upgrade_until;
+        let is_requested = self.ticks < self.upgrade_request.until;
         // A first leader begins with the floor if it has not heard all members yet.
         let is_first_leader = self.raft.terms().at(Index(1)) == Some(self.raft.term());
         let is_new_cluster = (active == Rules::FIRST && self.db.state().revision == 0)
             || (is_first_leader && !is_requested);
         if !is_new_cluster {
-            let author = if is_requested { &self.authors.upgrade } else { "" };
+            let author = if is_requested { &self.upgrade_request.author } else { "" };
             let detail = format!("activated feature version {next} (was {active})");
             let event = ClusterEvent::new(EventKind::Upgraded, self.now.wall_ms, author, &detail);
             payload.extend(event.encode());

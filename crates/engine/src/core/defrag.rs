@@ -118,7 +118,7 @@ impl<W> Core<W> {
                     WARN,
                     "the disk is too full to rewrite the corrupt database; retrying"
                 );
-                self.health.rewrite_db_at = Some(self.ticks + REWRITE_RETRY_TICKS);
+                self.findings.rewrite_database_at(self.ticks + REWRITE_RETRY_TICKS);
             }
             (waiter, why) => answer(waiter, Err(why), actions),
         }
@@ -199,8 +199,13 @@ impl<W> Core<W> {
                 self.defrag = Some(defrag);
                 return Ok(());
             }
-            let differs = (copy.state() != self.db.state()).then_some(DefragError::Differs);
-            differs.or_else(|| self.check_displaced().then_some(DefragError::Displaced))
+            if copy.state() != self.db.state() {
+                Some(DefragError::Differs)
+            } else if self.check_displaced() {
+                Some(DefragError::Displaced)
+            } else {
+                None
+            }
         };
         let Defrag { waiter, since_us, path, .. } = defrag;
         if let Some(why) = refusal {

@@ -117,7 +117,8 @@ impl DefragJob {
     /// # Errors
     /// Fatal errors of the store. A full disk is not fatal.
     pub fn run(self, throttle: &dyn Throttle) -> Result<DefragDone, StoreError> {
-        let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
+        let disk = Arc::clone(&self.disk);
+        let path = self.copying.path().to_owned();
         let copy = match self.copy(&Background(throttle)).map_err(StoreError::of_draft) {
             Ok(Some(copy)) => Ok(Box::new(copy)),
             Ok(None) => Err(DefragError::Superseded),

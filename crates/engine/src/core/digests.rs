@@ -96,9 +96,8 @@ impl<W> Core<W> {
         if !index.0.is_multiple_of(self.options.digest_entries) {
             return Ok(());
         }
-        self.health.digests.record(index, node, digest);
-        let comparison =
-            self.health.digests.judge(index, self.us.node, &self.raft.membership().voters);
+        self.digests.record(index, node, digest);
+        let comparison = self.digests.judge(index, self.us.node, &self.raft.membership().voters);
         actions.measured.digest_mismatches += u64::from(comparison != DigestComparison::Same);
         if comparison == DigestComparison::Diverged {
             let why = format!("this node's state differs from the majority's after entry {index}");

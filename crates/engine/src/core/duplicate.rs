@@ -33,11 +33,13 @@ impl<W> Core<W> {
         let id = claimant.node;
         let is_member = claimant.cluster == self.us.cluster
             && self.raft.membership().knows(id, claimant.incarnation);
+        if !is_member {
+            return None;
+        }
         let leads = self.raft.leader() == Some(id);
         let address = if leads { self.address(id) } else { self.recorded_address(id) };
-        let address = address.filter(|_| is_member)?.to_owned();
         Some(MemberRecord {
-            address,
+            address: address?.to_owned(),
             leads,
             from_leader: self.raft.is_leader(),
             term: self.raft.term(),

@@ -115,7 +115,7 @@ impl<W> Core<W> {
             self.end_replaced(first, last, actions);
             return Ok(false);
         }
-        if self.health.stateless && meta.last.index <= self.raft.commit() {
+        if self.rebuild.is_stateless() && meta.last.index <= self.raft.commit() {
             // It replaces a lost database, and the log continues from it, so Raft has nothing to
             // decide. If it ends before the first entry of the log, the next one will be newer.
             // A node that only lacks a later entry still serves its state, which must not go back.
@@ -141,7 +141,7 @@ impl<W> Core<W> {
     fn replace_files(&mut self, install: PendingInstall, path: &Path) -> Result<Db, StoreError> {
         let PendingInstall { last, chain } = install;
         let reset =
-            (!self.has_entry(last)).then(|| self.log.prepare_reset(last, chain)).transpose()?;
+            if self.has_entry(last) { None } else { Some(self.log.prepare_reset(last, chain)?) };
         self.log.begin_install(install)?;
         let old = self.db.finish_install(path)?;
         if let Some(reset) = reset {
@@ -153,7 +153,7 @@ impl<W> Core<W> {
     /// Adopts the state of the installed database, which ends with the entry `last`.
     fn continue_after(&mut self, last: LogId, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.applied = last.index;
-        self.health.database_installed();
+        self.note_database_installed();
         self.clock.note_last_entry(last_entry_time(&self.log, &self.db));
         self.note_members()?;
         actions.measured.installed = true;
@@ -164,11 +164,9 @@ impl<W> Core<W> {
     /// Answers the proposals that wait for entries covered by a snapshot. It is unknown whether the
     /// snapshot contains them.
     fn answer_skipped(&mut self, last: Index, actions: &mut Actions<W>) {
-        while self.proposals.front().is_some_and(|first| first.id.index <= last) {
-            let jumped = self.proposals.pop_front().expect("just seen");
-            actions
-                .answers
-                .push((jumped.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
+        while let Some(skipped) = self.proposals.pop_up_to(last) {
+            let answer = Answer::failed_write(WriteError::LEADER_CHANGED);
+            actions.answers.push((skipped.waiter, answer));
         }
     }
 }

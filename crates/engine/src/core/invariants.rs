@@ -18,15 +18,6 @@ impl<W> Core<W> {
             !self.is_installing || self.arrived.is_some(),
             "the snapshot is kept until installed"
         );
-        assert!(self.proposals.iter().is_sorted_by(|a, b| a.id.index < b.id.index), "they ascend");
-        assert!(
-            self.proposals.iter().is_sorted_by_key(|it| !it.may_survive),
-            "entries are written and sent in order"
-        );
-        assert!(
-            self.proposals.front().is_none_or(|first| first.id.index > self.applied),
-            "an applied proposal is answered"
-        );
-        assert!(self.reads.keys().all(|token| *token <= self.next_read), "read tokens are unique");
+        self.proposals.assert_invariants(self.applied);
     }
 }

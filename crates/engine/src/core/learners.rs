@@ -56,7 +56,8 @@ impl Learner {
         match lag {
             None => (self.least_lag, self.failed_snapshots) = (u64::MAX, 0),
             Some(lag) if gets_snapshot && self.failed_snapshots < FAILED_SNAPSHOTS => {
-                (self.since, self.least_lag) = (tick, lag);
+                self.since = tick;
+                self.least_lag = lag;
             }
             Some(lag) if lag < self.least_lag => (self.since, self.least_lag) = (tick, lag),
             Some(_) => {}

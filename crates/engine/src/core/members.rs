@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
+use super::protocol::Content;
 use crate::bootstrap::{Applicant, LeaderKnowledge};
 use crate::membership::{MemberChange, MembershipError};
 use crate::messages::Actions;
@@ -17,7 +18,7 @@ use raft::message::{Input, Message};
 use raft::types::{Index, LogId, Membership, NodeId};
 use state::View;
 use store::{StoreError, unless_full};
-use wire::{Content, Maintenance, Packet};
+use wire::{Maintenance, Packet};
 
 /// Ticks between two attempts to record the known incarnations while others are still unknown.
 const RECORD_TICKS: u64 = 200;
@@ -109,10 +110,11 @@ impl<W> Core<W> {
         if applicant.judge(&leader)? { Ok(()) } else { Err(MembershipError::Unchanged) }
     }
 
-    /// Proposes a configuration that has been wanted since this tick.
+    /// Proposes a configuration that has been wanted since this tick. The leader's own have no author.
     pub(super) fn reconfigure(
         &mut self,
         target: Membership,
+        author: &str,
         since_tick: u64,
         actions: &mut Actions<W>,
     ) -> Result<Result<LogId, MembershipError>, StoreError> {
@@ -126,7 +128,11 @@ impl<W> Core<W> {
         }
         self.effects().reconfigured = None;
         let waited = u32::try_from(self.ticks - since_tick).unwrap_or(u32::MAX);
-        self.step_raft(Input::Reconfigure { target, waited }, actions)?;
+        self.step_raft_with(
+            Input::Reconfigure { target, waited },
+            Content::Author(author),
+            actions,
+        )?;
         let outcome = self.effects().reconfigured.take().expect("answered in the same step");
         Ok(outcome.map_err(MembershipError::from))
     }
@@ -140,7 +146,8 @@ impl<W> Core<W> {
 
     /// Records the sender's incarnation and returns whether to process the packet.
     pub(super) fn accepts_sender(&mut self, packet: &Packet, actions: &mut Actions<W>) -> bool {
-        let (from, incarnation) = (packet.from, packet.incarnation);
+        let from = packet.from;
+        let incarnation = packet.incarnation;
         let membership = self.raft.membership();
         let is_member = membership.members().contains(&from);
         // A node that joins knows no voter yet, so it cannot judge who is a member.
@@ -150,12 +157,11 @@ impl<W> Core<W> {
         }
         // If the recorded incarnation is running as well, the notice would reach that one.
         let is_other_there = self.was_known_within(from, NOTIFY_TICKS);
-        if !(is_known
-            || is_other_there
-            || membership.voters.is_empty()
-            || self.replays_older_members())
-            && self.incarnations.notified.insert(from)
-        {
+        let is_stranger = !is_known
+            && !is_other_there
+            && !membership.voters.is_empty()
+            && !self.replays_older_members();
+        if is_stranger && self.incarnations.notified.insert(from) {
             actions.packets.push(self.maintenance_packet(
                 from,
                 Maintenance::NotAMember,
@@ -173,7 +179,7 @@ impl<W> Core<W> {
         if let Some(known) = membership.incarnations.get(&from) {
             self.incarnations.foreign.insert(from, (*known, self.ticks));
         }
-        let Content::Protocol(envelope) = &packet.content else { return true };
+        let wire::Content::Protocol(envelope) = &packet.content else { return true };
         self.locate_replacement(incarnation, envelope);
         match envelope.message {
             Message::PreVoteReply { .. }
@@ -225,9 +231,8 @@ impl<W> Core<W> {
         if self.raft.leader().is_some() || !self.ticks.is_multiple_of(NOTIFY_TICKS) {
             return;
         }
-        let (has_moved, is_voter) =
-            (self.address(us) != stored, self.raft.membership().is_voter(us));
-        if has_moved || !is_voter {
+        let has_moved = self.address(us) != stored;
+        if has_moved || !self.raft.membership().is_voter(us) {
             for to in self.others() {
                 actions.packets.push(self.maintenance_packet(to, Maintenance::Here, Vec::new()));
             }
@@ -278,7 +283,9 @@ impl<W> Core<W> {
         if (has_moved || target.incarnations != membership.incarnations) && is_due {
             // If the protocol rejects it now, the next tick tries again.
             let since = waiting_since.unwrap_or(self.ticks);
-            if let Err(MembershipError::NoEvidence(_)) = self.reconfigure(target, since, actions)? {
+            if let Err(MembershipError::NoEvidence(_)) =
+                self.reconfigure(target, "", since, actions)?
+            {
                 self.incarnations.recording_since = Some(since);
             }
         }

@@ -56,6 +56,9 @@ mod members;
 pub(super) mod page_job;
 mod page_reads;
 pub(super) mod progress;
+mod proposals;
+mod protocol;
+mod reads;
 mod ready;
 mod repair;
 mod replaced;
@@ -69,11 +72,9 @@ pub(super) mod sweep;
 mod sweep_rounds;
 mod window;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-
-use bytes::Bytes;
 
 use super::backlog::Backlog;
 pub use apply::StepTimer;
@@ -84,24 +85,21 @@ use learners::Learners;
 use members::Incarnations;
 use page_job::PagesFor;
 use page_reads::PageReads;
+use proposals::Proposals;
+use reads::PendingReads;
 use ready::Readiness;
-use repair::Health;
+use repair::{FrameRequests, Rebuild};
 pub use rules::WAYS_TO_UPGRADE;
 use silence::Silence;
 use snapshot_transfers::SnapshotTransfers;
 
 use super::messages::{Actions, Answer, Arrived, Event, Garbage, Now};
 use super::open::Parts;
-use crate::write::WriteError;
 use raft::Raft;
-use raft::message::{
-    Append, AppendSource, Effects, Input, IoToken, Message, ReadOutcome, Refusal, Replicate,
-};
-use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use raft::message::{Effects, Input, IoToken, NodeHealth, Replicate};
+use raft::types::{Index, NodeId, Rules, Term};
 use state::{Limits, Sweep};
-use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError, unless_full};
-use telemetry::logs::target::RAFT;
 use wire::Address;
 
 /// Ticks between two attempts to make a spare segment when the disk has no space for it.
@@ -121,8 +119,12 @@ pub struct CoreOptions {
     pub checkpoint_ample_bytes: u64,
     /// Ticks after which a checkpoint is due even if little has changed.
     pub checkpoint_ticks: u64,
-    /// Ticks without an answer after which a member no longer counts as active.
-    pub active_ticks: u32,
+    /// Ticks without a leader after which a node that is no member rejects requests. A lagging peer
+    /// may wrongly report a new member as removed, so this must allow time for an election.
+    pub removed_ticks: u32,
+    /// Ticks after which the core stops waiting for a job that reads pages, and reads them itself.
+    /// If the disk hangs, the core then hangs too, and another node becomes the leader.
+    pub page_read_ticks: u32,
     /// Ticks without an answer after which the log no longer keeps entries for a member.
     pub absent_ticks: u32,
     /// In microseconds. It is also the longest step of the replicated clock.
@@ -145,16 +147,6 @@ pub struct CoreOptions {
     pub history_age_us: u64,
     /// How much one entry deletes. All nodes of a cluster must have the same limits.
     pub limits: Limits,
-}
-
-/// A proposal of this node that is not applied yet.
-#[derive(Debug)]
-struct Proposal<W> {
-    id: LogId,
-    waiter: W,
-    since_us: u64,
-    /// Its entry may be in the log's files or on other nodes, so a later leader may commit it.
-    may_survive: bool,
 }
 
 /// The state machine of a node, see the module.
@@ -203,15 +195,10 @@ pub struct Core<W> {
     orders: Vec<Replicate>,
     windows: window::Windows,
     round_trips: BTreeMap<NodeId, round_trips::RoundTrips>,
-    /// In ascending order of their indexes.
-    proposals: VecDeque<Proposal<W>>,
+    proposals: Proposals<W>,
     /// Membership changes that wait for evidence.
     changes: Vec<changes::ChangeRequest<W>>,
-    /// Reads that the protocol has not decided yet, by token.
-    reads: BTreeMap<u64, Vec<W>>,
-    next_read: u64,
-    /// Reads that can be answered once this entry is applied.
-    readable: Vec<(Index, W)>,
+    reads: PendingReads<W>,
     /// A received snapshot, which is installed when no job is running.
     arrived: Option<Arrived<W>>,
     /// Raft has accepted `arrived`, and waits for its installation.
@@ -224,10 +211,15 @@ pub struct Core<W> {
     clock: ReplicatedClock,
     /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
-    health: Health,
+    rebuild: Rebuild,
+    frame_requests: FrameRequests,
+    findings: scrub::Findings,
+    digests: digests::Digests,
+    /// What Raft was last told.
+    reported_health: NodeHealth,
     apply_lag: alarms::ApplyLag,
     readiness: Readiness,
-    progress: progress::WorkMonitor,
+    monitor: progress::WorkMonitor,
     leadership: leadership::Leadership,
     incarnations: Incarnations,
     /// The newest rules that each member knows.
@@ -243,7 +235,7 @@ pub struct Core<W> {
     /// Set when the process must exit.
     ending: Option<ending::Ending>,
     addresses: addresses::Addresses,
-    authors: cluster_events::Authors,
+    upgrade_request: cluster_events::UpgradeRequest,
 }
 
 /// The term and time of the last written entry. If the log is empty or that entry is corrupt, the
@@ -263,7 +255,13 @@ impl<W> Core<W> {
         // A database that is being rebuilt must not answer reads before it has caught up with the
         // commit index.
         let is_behind = lost.is_some() && applied < raft.commit();
-        let rebuild_to = if stateless { Some(applied) } else { is_behind.then(|| raft.commit()) };
+        let rebuild_to = if stateless {
+            Some(applied)
+        } else if is_behind {
+            Some(raft.commit())
+        } else {
+            None
+        };
         db.published().withhold(rebuild_to.is_some());
         let triggers = Triggers {
             dirty_bytes: options.checkpoint_dirty_bytes,
@@ -271,7 +269,6 @@ impl<W> Core<W> {
             log_bytes: options.checkpoint_log_bytes,
             ticks: options.checkpoint_ticks,
         };
-        let health = Health::new(stateless, rebuild_to);
         Self {
             leader_ahead_ms: 0,
             clock: ReplicatedClock::new(last_entry_time(&log, &db), options.election_timeout_us),
@@ -279,10 +276,14 @@ impl<W> Core<W> {
             disk_space: full_disk::DiskSpace::default(),
             displacement: None,
             amnesia_noted: raft.is_amnesiac(),
-            health,
+            rebuild: Rebuild::new(stateless, rebuild_to),
+            frame_requests: FrameRequests::default(),
+            findings: scrub::Findings::default(),
+            digests: digests::Digests::default(),
+            reported_health: NodeHealth::default(),
             apply_lag: alarms::ApplyLag::default(),
             readiness: Readiness::default(),
-            progress: progress::WorkMonitor::default(),
+            monitor: progress::WorkMonitor::new(options.election_timeout_us),
             leadership: leadership::Leadership::default(),
             transfers: SnapshotTransfers::default(),
             silence: Silence::default(),
@@ -290,7 +291,7 @@ impl<W> Core<W> {
             reports: replaced::Reports::load(&*disk, &db),
             ending: None,
             addresses: addresses::Addresses::default(),
-            authors: cluster_events::Authors::default(),
+            upgrade_request: cluster_events::UpgradeRequest::default(),
             incarnations: Incarnations::default(),
             member_rules: rules::MemberRules::new(),
             sweep_state: sweep::SweepState::default(),
@@ -325,11 +326,9 @@ impl<W> Core<W> {
             orders: Vec::new(),
             windows: window::Windows::default(),
             round_trips: BTreeMap::new(),
-            proposals: VecDeque::new(),
+            proposals: Proposals::new(),
             changes: Vec::new(),
-            reads: BTreeMap::new(),
-            next_read: 0,
-            readable: Vec::new(),
+            reads: PendingReads::new(),
             arrived: None,
             is_installing: false,
         }
@@ -378,7 +377,7 @@ impl<W> Core<W> {
 
     /// Is the database being rebuilt after corruption or loss?
     pub fn is_rebuilding(&self) -> bool {
-        self.health.rebuild_to.is_some()
+        self.rebuild.is_running()
     }
 
     /// Handles one event. Nothing is written before [`Core::step`].
@@ -391,7 +390,7 @@ impl<W> Core<W> {
             Event::Tick => self.tick(actions),
             Event::Packet(packet) => self.receive(packet, actions),
             Event::ChangeMembers(waiter, change, author, patience) => {
-                self.change_members(waiter, (change, author), patience, actions)
+                self.change_members(waiter, change, author, patience, actions)
             }
             Event::Propose(batch) => self.propose(batch, actions),
             Event::Read(waiters) => {
@@ -470,7 +469,7 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::Scrubbed { clean } => {
-                self.health.disk_damage = !clean;
+                self.findings.scrub_finished(clean);
                 Ok(())
             }
             Event::HandOver(to, waiter) => self.hand_over(to, waiter, actions),
@@ -526,10 +525,8 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.note_requests(waiters.len());
-        // One token for all, or the first read would open a round that the others cannot join.
-        self.next_read += 1;
-        self.reads.insert(self.next_read, waiters);
-        self.step_raft(input(self.next_read), actions)
+        let token = self.reads.submit(waiters);
+        self.step_raft(input(token), actions)
     }
 
     /// Completes a step: writes, sends and applies what the events since the last call led to. It
@@ -607,289 +604,6 @@ impl<W> Core<W> {
     /// next round.
     pub fn batches_reads(&self) -> bool {
         self.raft.has_open_round()
-    }
-
-    fn propose(
-        &mut self,
-        batch: Vec<(W, Bytes)>,
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
-        let (waiters, payloads): (Vec<W>, Vec<Bytes>) = batch.into_iter().unzip();
-        if let Some(error) = self.displaced_write_error() {
-            let refused = waiters.into_iter().map(|it| (it, Answer::Write(Err(error.clone()), 0)));
-            actions.answers.extend(refused);
-            return Ok(());
-        }
-        self.note_requests(waiters.len());
-        let sizes = payloads
-            .iter()
-            .map(|payload| u32::try_from(payload.len()).expect("values are far below 4 GiB"))
-            .collect();
-        self.effects().proposed = None;
-        let own = (EntryKind::Command, &payloads[..]);
-        self.step_raft_with(Input::Propose { sizes }, &Verified::default(), own, actions)?;
-        match self.effects().proposed.take() {
-            Some(Ok(first)) => self.wait_for(first, waiters, actions),
-            Some(Err(refusal)) => {
-                let error = match refusal {
-                    Refusal::NotLeader(leader) => WriteError::NotLeader(leader),
-                    Refusal::Transferring => WriteError::NotLeader(None),
-                    Refusal::Overloaded => WriteError::Overloaded,
-                };
-                let refused =
-                    waiters.into_iter().map(|it| (it, Answer::Write(Err(error.clone()), 0)));
-                actions.answers.extend(refused);
-            }
-            None => unreachable!("the protocol answers every proposal in the same step"),
-        }
-        Ok(())
-    }
-
-    /// Proposes an entry that no client waits for. Returns `None` if the protocol rejects it now.
-    fn propose_own(
-        &mut self,
-        kind: EntryKind,
-        payload: Bytes,
-        actions: &mut Actions<W>,
-    ) -> Result<Option<LogId>, StoreError> {
-        self.propose_all_own(kind, &[payload], actions)
-    }
-
-    /// Like [`Self::propose_own`], for all of these entries or none. Returns the first one's ID.
-    fn propose_all_own(
-        &mut self,
-        kind: EntryKind,
-        payloads: &[Bytes],
-        actions: &mut Actions<W>,
-    ) -> Result<Option<LogId>, StoreError> {
-        if self.is_displaced() {
-            return Ok(None);
-        }
-        let size = |payload: &Bytes| u32::try_from(payload.len()).expect("it is a few numbers");
-        let sizes = payloads.iter().map(size).collect();
-        self.effects().proposed = None;
-        self.step_raft_with(
-            Input::Propose { sizes },
-            &Verified::default(),
-            (kind, payloads),
-            actions,
-        )?;
-        Ok(self.effects().proposed.take().and_then(Result::ok))
-    }
-
-    /// Makes `waiters` wait for the entries from `first` on.
-    fn wait_for(&mut self, first: LogId, waiters: Vec<W>, actions: &mut Actions<W>) {
-        // Older proposals with these indexes were in a suffix of the log that was cut off.
-        while self.proposals.back().is_some_and(|last| last.id.index >= first.index) {
-            let gone = self.proposals.pop_back().expect("just seen");
-            actions.answers.push((gone.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED), 0)));
-        }
-        let since_us = self.now.mono_us;
-        for (index, waiter) in (first.index.0..).zip(waiters) {
-            let id = LogId { term: first.term, index: Index(index) };
-            self.proposals.push_back(Proposal { id, waiter, since_us, may_survive: false });
-        }
-    }
-
-    /// Passes an input without payload to the protocol.
-    fn step_raft(&mut self, input: Input, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        self.step_raft_with(input, &Verified::default(), (EntryKind::Noop, &[]), actions)
-    }
-
-    /// Passes an input to the protocol and carries out or stages what it decides. `frames` are
-    /// those of a received append, `own` are the kind and payloads of proposed entries.
-    fn step_raft_with(
-        &mut self,
-        input: Input,
-        frames: &Verified<'_>,
-        own: (EntryKind, &[Bytes]),
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
-        let mut effects = self.effects.take().unwrap_or_default();
-        let is_tick = matches!(input, Input::Tick);
-        self.raft.step(input, &mut effects);
-        // A node that forgets its vote could vote twice in one term. So term and vote come first
-        // in the batch, and the protocol keeps back what depends on them until they are durable.
-        if let Some(lost) = effects.amnesia.take() {
-            self.note_disk_rollback(lost);
-        }
-        if let Some(state) = effects.hard_state.take() {
-            telemetry::log!(target: RAFT, TRACE, ?state, "term or vote changed");
-            self.log.stage_hard_state(state);
-        }
-        for append in effects.appends.drain(..) {
-            if append.source == AppendSource::Received {
-                self.release_unwritten(append.first, actions);
-            }
-            self.stage(append, frames, own)?;
-        }
-        if let Some(io) = effects.io.take() {
-            self.io = io;
-        }
-        self.take_orders(&mut effects);
-        for envelope in effects.messages.drain(..) {
-            if let Message::Heartbeat { read_seq, .. } = envelope.message {
-                if !self.may_send_to(envelope.to) {
-                    continue;
-                }
-                let round_trips = self.round_trips.entry(envelope.to).or_default();
-                round_trips.sent((envelope.term, read_seq), self.now.mono_us);
-            }
-            let report = self.report_for(&envelope, is_tick);
-            actions.packets.push(self.outgoing(&envelope, report.as_ref()));
-        }
-        for to in effects.snapshots.drain(..) {
-            self.send_snapshot(to, actions)?;
-        }
-        if let Some(commit) = effects.commit.take() {
-            assert!(commit >= self.commit, "the commit index never goes back");
-            telemetry::log!(target: RAFT, TRACE, index = commit.0, "commit index advanced");
-            self.commit = commit;
-        }
-        for (token, outcome) in effects.reads.drain(..) {
-            if let ReadOutcome::At(index) = outcome {
-                self.readiness.confirmed(index, self.ticks);
-            }
-            let waiters = self.reads.remove(&token).into_iter().flatten();
-            match outcome {
-                ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
-                    actions.answers.extend(waiters.map(|it| (it, self.confirmed_read())));
-                }
-                ReadOutcome::At(index) => self.readable.extend(waiters.map(|it| (index, it))),
-                ReadOutcome::Refused(leader) => {
-                    actions.answers.extend(waiters.map(|it| (it, Answer::NotReadable(leader))));
-                }
-            }
-        }
-        self.effects = Some(effects);
-        Ok(())
-    }
-
-    /// The effects that [`Self::step_raft_with`] leaves to its caller.
-    fn effects(&mut self) -> &mut Effects {
-        self.effects.get_or_insert_default()
-    }
-
-    /// Stages the entries of one append for the next write.
-    fn stage(
-        &mut self,
-        append: Append,
-        frames: &Verified<'_>,
-        (kind, payloads): (EntryKind, &[Bytes]),
-    ) -> Result<(), StoreError> {
-        let first = LogId { term: append.term, index: append.first };
-        let now_us = self.now.mono_us;
-        match append.source {
-            AppendSource::Noop => {
-                // The last entry may have been corrupt when this node started.
-                if let Some(last) = self.reader.entry(append.first.prev()) {
-                    self.clock.note_last_entry((last.id.term, last.time_ms));
-                }
-                self.clock.lead(append.term, now_us, self.now.wall_ms);
-                self.locate_self();
-                let (kind, payload) = self.first_entry_of_term();
-                self.log.stage_own(first, kind, &payload, self.clock.stamp(now_us));
-            }
-            AppendSource::Evidence => {
-                self.log.stage_own(first, EntryKind::Noop, &[], self.clock.stamp(now_us));
-            }
-            AppendSource::Config => {
-                let config = self.config_payload(append.first);
-                self.log.stage_own(first, EntryKind::Config, &config, self.clock.stamp(now_us));
-            }
-            AppendSource::Proposed => {
-                let time_ms = self.clock.stamp(now_us);
-                for (index, payload) in (append.first.0..=append.last.0).zip(payloads) {
-                    let id = LogId { term: append.term, index: Index(index) };
-                    self.log.stage_own(id, kind, payload, time_ms);
-                }
-            }
-            AppendSource::Received => {
-                self.log.stage_frames(append.first, frames)?;
-                if let Some(last) = frames.frames().last() {
-                    self.clock.note_last_entry((last.id.term, last.time_ms));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Raft does not care what a new leader's first entry contains. So it begins the next rules if
-    /// there are any, and otherwise names this process: see `replaced.rs`.
-    fn first_entry_of_term(&self) -> (EntryKind, Vec<u8>) {
-        if let Some(rules) = self.next_rules() {
-            return (EntryKind::Rules, self.rules_payload(rules));
-        }
-        if self.rules_after(self.raft.last().index) < state::rules::TERM_STARTS {
-            return (EntryKind::Noop, Vec::new());
-        }
-        (EntryKind::Noop, self.raft.config().seed.to_le_bytes().to_vec())
-    }
-
-    /// Handles a packet of a peer.
-    fn receive(
-        &mut self,
-        packet: wire::Packet,
-        actions: &mut Actions<W>,
-    ) -> Result<(), StoreError> {
-        self.silence.heard(packet.from, self.ticks);
-        if !self.accepts_sender(&packet, actions) {
-            return Ok(());
-        }
-        self.note_rules(&packet, actions);
-        if packet.rules < self.floor() {
-            return Ok(());
-        }
-        let wire::Packet { from, content, clocks, report, frames, .. } = packet;
-        let mut envelope = match content {
-            wire::Content::Protocol(envelope) => envelope,
-            wire::Content::Maintenance(message) => {
-                return self.receive_maintenance(from, message, frames, actions);
-            }
-        };
-        // A leader keeps its own clock until Raft has made it step down.
-        if let Some(clocks) = clocks
-            && envelope.term >= self.raft.term()
-            && !self.raft.is_leader()
-        {
-            self.clock.hear(envelope.term, clocks.time_ms);
-            self.clock.note_leader(envelope.term);
-            self.leader_ahead_ms = clocks.wall_ms.cast_signed() - self.now.wall_ms.cast_signed();
-        }
-        if let Message::HeartbeatReply { read_seq } = envelope.message
-            && let Some(round_trips) = self.round_trips.get_mut(&envelope.from)
-            && let Some((took, distance)) =
-                round_trips.replied((envelope.term, read_seq), self.now.mono_us)
-        {
-            self.raft.set_distance(envelope.from, distance);
-            self.note_round_trip(envelope.from, took);
-            actions.measured.round_trips_us.push((envelope.from, took));
-        }
-        if let Some(report) = report {
-            self.receive_report(&envelope, *report, actions)?;
-        }
-        // An append with corrupt frames is dropped here, before it reaches the log.
-        let Ok(frames) = Verified::new(&frames) else { return Ok(()) };
-        let term = envelope.term;
-        if let Message::Append { prev, entries, .. } = &mut envelope.message {
-            match super::open::describe(*prev, &frames) {
-                Some(run) => *entries = run,
-                None => return Ok(()),
-            }
-            // A displaced node must not exit, because its entries would be gone with it.
-            if let Some((first, last)) = self.conflicting_entries(term, *prev, entries, &frames) {
-                if self.is_displaced() {
-                    return Ok(());
-                }
-                self.end_replaced(first, last, actions);
-                return Ok(());
-            }
-        }
-        if self.drops_while_displaced(&envelope.message) {
-            return Ok(());
-        }
-        telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
-        self.step_raft_with(Input::Receive(envelope), &frames, (EntryKind::Noop, &[]), actions)
     }
 
     /// Records a clean shutdown. Call it last, when no job is running. If the disk is too full for

@@ -15,10 +15,6 @@ use raft::types::Index;
 use state::{Limits, Request};
 use store::{Entry, Probe, Snapshot};
 
-/// After this multiple of `active_ticks`, the core reads a job's pages itself. If the disk hangs, the
-/// core then hangs too, and another node becomes the leader.
-const TIMEOUT_TIMES: u64 = 5;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pages {
     Requested {
@@ -74,7 +70,7 @@ impl PageReads {
 impl<W> Core<W> {
     /// Stops waiting for jobs that take too long. Runs at every tick.
     pub(super) fn expire_page_reads(&mut self) {
-        let timeout = TIMEOUT_TIMES * u64::from(self.options.active_ticks);
+        let timeout = u64::from(self.options.page_read_ticks);
         for pages in self.page_reads.0.values_mut() {
             if matches!(*pages, Pages::Requested { at_tick } if self.ticks - at_tick >= timeout) {
                 *pages = Pages::Ready;
@@ -99,7 +95,8 @@ impl<W> Core<W> {
         if !self.page_reads.is_waiting(next) {
             return;
         }
-        let (base, mut running) = (self.db.published().snapshot(), self.page_reads.running());
+        let base = self.db.published().snapshot();
+        let mut running = self.page_reads.running();
         for index in (next.0..=self.commit.0.min(next.0 + APPLY_BATCH)).map(Index) {
             let purpose = PagesFor::Entry(index);
             if running >= self.options.page_readers {
@@ -158,7 +155,8 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) {
         self.page_reads.0.insert(purpose, Pages::Requested { at_tick: self.ticks });
-        let (limits, published) = (self.options.limits, self.db.published());
+        let limits = self.options.limits;
+        let published = self.db.published();
         actions.page_jobs.push_back(PageJob { purpose, request, time_ms, limits, published });
     }
 }

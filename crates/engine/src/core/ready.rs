@@ -61,13 +61,13 @@ impl<W> Core<W> {
             readiness.due_at =
                 ticks + if readiness.is_ready { READ_TICKS / 4 } else { RETRY_TICKS };
             // No client waits for this read, so its result only reaches `Readiness::confirmed`.
-            self.next_read += 1;
-            let token = self.next_read;
+            let token = self.reads.next_token();
             self.step_raft(Input::Read { token }, actions)?;
         }
         let is_applied = self.readiness.goal.is_some_and(|goal| goal <= self.applied);
         if is_applied && !self.is_rebuilding() {
-            (self.readiness.goal, self.readiness.read_at) = (None, ticks);
+            self.readiness.goal = None;
+            self.readiness.read_at = ticks;
             self.readiness.is_ready = true;
         } else if ticks > self.readiness.read_at + SILENCE_TICKS {
             self.readiness.is_ready = false;

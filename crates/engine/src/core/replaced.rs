@@ -121,7 +121,8 @@ impl<W> Core<W> {
 
     /// The first committed entry that has another term in the leader's log. Raft would truncate it.
     fn committed_conflict(&self, prev: LogId, entries: &EntryRun) -> Option<Index> {
-        let (ours, commit) = (self.raft.terms(), self.raft.commit());
+        let ours = self.raft.terms();
+        let commit = self.raft.commit();
         let runs = [prev].into_iter().chain(entries.terms.iter().copied());
         let ends = entries.terms.iter().map(|run| run.index).chain([entries.last.next()]);
         let mut theirs = runs.zip(ends).flat_map(|(run, end)| {
@@ -140,7 +141,8 @@ impl<W> Core<W> {
         if term < self.raft.term() {
             return None; // Raft rejects the snapshot
         }
-        let (terms, commit) = (self.raft.terms(), self.raft.commit());
+        let terms = self.raft.terms();
+        let commit = self.raft.commit();
         // A corrupt database proves nothing, and the snapshot is its repair.
         let applied = Landmarks::of(&self.db.published().snapshot()).ok();
         let in_database = applied.and_then(|ours| ours.first_conflict(theirs));

@@ -51,15 +51,17 @@ impl<W> Core<W> {
             return Ok(());
         }
         // Even a failed write may have left a complete batch in the file.
-        self.mark_proposals_surviving();
+        self.proposals.mark_surviving();
         let Some(job) = self.attempted(Work::Log, written)?.flatten() else { return Ok(()) };
         // The job reports `self.io` as durable, and Raft then acknowledges its whole state.
-        let (last, hard_state) = (self.log.written(), self.log.written_hard_state());
+        let last = self.log.written();
+        let hard_state = self.log.written_hard_state();
         assert_eq!(last, self.raft.last(), "the log has written all of Raft's entries");
         assert_eq!(hard_state, self.raft.hard_state(), "the log has written Raft's term and vote");
         self.syncing = true;
         self.note_sync_started();
-        (self.wrote_at_tick, self.wrote_at_us) = (self.ticks, self.now.mono_us);
+        self.wrote_at_tick = self.ticks;
+        self.wrote_at_us = self.now.mono_us;
         self.checkpoints.log_written(job.bytes());
         actions.measured.batch_entries += last.index.0.saturating_sub(before.0);
         actions.sync = Some(job);
@@ -69,12 +71,6 @@ impl<W> Core<W> {
             actions.spare = Some(job);
         }
         Ok(())
-    }
-
-    /// Records that the entries of all proposals may now outlive this process.
-    fn mark_proposals_surviving(&mut self) {
-        let new = self.proposals.iter_mut().rev().take_while(|it| !it.may_survive);
-        new.for_each(|it| it.may_survive = true);
     }
 
     /// Sends the ordered entries that are written by now and that fit into the follower's window.
@@ -95,7 +91,7 @@ impl<W> Core<W> {
             self.windows.acknowledged(to, progress.matched);
         }
         let available = if self.is_waiting(Work::Log) {
-            self.mark_proposals_surviving();
+            self.proposals.mark_surviving();
             self.raft.last().index
         } else {
             self.log.written().index
@@ -159,7 +155,8 @@ impl<W> Core<W> {
             let mut last = order.prev.index;
             let Replicate { to, prev, upto, .. } = order;
             if prev.index < upto {
-                let (batch, limit) = (self.options.batch_bytes, self.options.inflight_bytes);
+                let batch = self.options.batch_bytes;
+                let limit = self.options.inflight_bytes;
                 if !self.windows.has_capacity(to, batch, limit) {
                     return Some(order);
                 }

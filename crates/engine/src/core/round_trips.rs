@@ -31,7 +31,10 @@ impl RoundTrips {
     /// the timed heartbeat.
     pub(super) fn replied(&mut self, round: Round, now_us: u64) -> Option<(u64, u64)> {
         let (timed, sent_us) = self.timed.take_if(|(timed, _)| *timed <= round)?;
-        let took_us = (timed == round).then(|| now_us.saturating_sub(sent_us))?;
+        if timed != round {
+            return None;
+        }
+        let took_us = now_us.saturating_sub(sent_us);
         let most = self.distance.map_or(u64::MAX, |distance| distance + 1);
         Some((took_us, *self.distance.insert(most.min(took_us / DISTANCE_UNIT_US))))
     }

@@ -26,6 +26,7 @@
 use std::collections::BTreeMap;
 
 use super::Core;
+use super::cluster_events::UpgradeRequest;
 use crate::messages::{Actions, Answer};
 use crate::open::refuse_newer;
 use raft::message::Replicate;
@@ -89,8 +90,7 @@ impl<W> Core<W> {
 
     /// Lifts the holds of all members. The caller has checked that all know the message.
     pub(super) fn finalize_upgrade(&mut self, author: String, actions: &mut Actions<W>) {
-        self.authors.upgrade = author;
-        self.authors.upgrade_until = self.ticks + FINALIZE_TICKS;
+        self.upgrade_request = UpgradeRequest::new(author, self.ticks + FINALIZE_TICKS);
         self.lift_hold();
         for to in self.others() {
             actions.packets.push(self.maintenance_packet(to, Maintenance::Finalize, Vec::new()));
@@ -130,7 +130,8 @@ impl<W> Core<W> {
     /// Records which rules the sender of a packet knows. A member that is too old to follow is
     /// notified why it gets no entries. That makes it exit, or lift its hold.
     pub(super) fn note_rules(&mut self, packet: &Packet, actions: &mut Actions<W>) {
-        let (from, rules) = (packet.from, packet.rules);
+        let from = packet.from;
+        let rules = packet.rules;
         // Every packet carries them, but they hardly ever change.
         if self.member_rules.get(&from) != Some(&rules) {
             if !self.raft.membership().members().contains(&from) {

@@ -98,7 +98,8 @@ impl<W> Core<W> {
     /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
     /// far the log could be truncated otherwise.
     pub(super) fn transfers_need(&mut self, droppable: Index) -> Option<Index> {
-        let (raft, timeout) = (&self.raft, self.options.absent_ticks);
+        let raft = &self.raft;
+        let timeout = self.options.absent_ticks;
         let matched = |id: &NodeId| {
             let (_, progress) = raft.progress().find(|(other, _)| other == id)?;
             (progress.silent_ticks < timeout).then_some(progress.matched)
@@ -147,7 +148,9 @@ impl<W> Core<W> {
         if self.transfers.refused.is_empty() {
             return Ok(());
         }
-        let (leads, ticks, members) = (self.raft.is_leader(), self.ticks, self.others());
+        let leads = self.raft.is_leader();
+        let ticks = self.ticks;
+        let members = self.others();
         let is_over = |again_at: u64| !leads || ticks >= again_at;
         let mut over = Vec::new();
         for (to, refused) in &mut self.transfers.refused {

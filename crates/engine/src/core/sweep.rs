@@ -102,7 +102,8 @@ impl<W> Core<W> {
 
     /// How long outcomes are kept now, whatever their size.
     fn outcome_min_ms(&self) -> Option<u64> {
-        let (state, sweep) = (self.db.state(), &self.options.sweep);
+        let state = self.db.state();
+        let sweep = &self.options.sweep;
         if state.rules < rules::YOUNG_OUTCOMES {
             return None;
         }
@@ -130,10 +131,12 @@ impl<W> Core<W> {
 
     /// Proposes a round of sweeps if something is due. Only one round is in progress at a time.
     pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
+        let now_us = self.now.mono_us;
+        let age_us = self.options.history_age_us;
         let young = self.sweep_state.ages.young(now_us, self.db.state().revision, age_us);
         if !self.raft.is_leader() {
-            (self.sweep_state.proposed, self.sweep_state.more) = (Index(0), false);
+            self.sweep_state.proposed = Index(0);
+            self.sweep_state.more = false;
             self.sweep_state.round = Round::default();
             return Ok(());
         }
@@ -159,7 +162,8 @@ impl<W> Core<W> {
         }
         let young = (age_us > 0).then_some(young);
         // Clients that had no leader get time to renew their leases.
-        let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
+        let expire = self.clock.is_running(now_us);
+        let history_bytes = self.history_limit();
         let idempotency_min_ms = self.outcome_min_ms();
         let sweep =
             Sweep { expire, young, history_bytes, idempotency_min_ms, ..self.options.sweep };
@@ -168,7 +172,11 @@ impl<W> Core<W> {
         let saves_clock = now_ms - self.clock.last_entry_ms() >= CLOCK_INTERVAL_MS
             && snapshot.entries(Tree::Ttl) > 0;
         let overdue_ms = state::is_due(&snapshot, now_ms, &sweep).and_then(|is_due| {
-            (is_due || saves_clock).then(|| state::overdue_ms(&snapshot, now_ms)).transpose()
+            if is_due || saves_clock {
+                state::overdue_ms(&snapshot, now_ms).map(Some)
+            } else {
+                Ok(None)
+            }
         });
         drop(snapshot);
         let overdue_ms = match overdue_ms {

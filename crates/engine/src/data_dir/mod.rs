@@ -50,7 +50,8 @@ impl fmt::Debug for DataDir {
 impl DataDir {
     /// Locks the database `db` and the directory `log` against other processes.
     pub fn lock(disk: Arc<dyn Disk>, db: &Path, log: &Path) -> Result<Self, StoreError> {
-        let (db_lock, log_lock) = (beside(db, "lock"), log.join("LOCK"));
+        let db_lock = beside(db, "lock");
+        let log_lock = log.join("LOCK");
         // The directory comes first, so that a rejected process leaves the lock files alone.
         let locks = [disk.lock_parent(&log_lock)?, disk.lock(&db_lock)?, disk.lock(&log_lock)?];
         Ok(Self { disk, db: db.to_owned(), log: log.to_owned(), _locks: Some(Arc::new(locks)) })

@@ -97,7 +97,10 @@ impl DirState {
     #[must_use]
     pub fn restored_archive(&self) -> Option<&str> {
         let is_copy = self.has_data && !self.has_foreign_log && !self.was_started;
-        self.pending().filter(|_| is_copy)?.restored.as_ref()?.archive.as_deref()
+        if !is_copy {
+            return None;
+        }
+        self.pending()?.restored.as_ref()?.archive.as_deref()
     }
 
     /// The bootstrap state of a node with automatic membership. A node whose data has come or gone

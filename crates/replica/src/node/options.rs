@@ -146,7 +146,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         checkpoint_dirty_bytes: CHECKPOINT_DIRTY_BYTES,
         checkpoint_ample_bytes: config.checkpoint_ample_bytes(),
         checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
-        active_ticks: 4 * config.raft.election_ticks(),
+        removed_ticks: 2 * config.raft.election_ticks(),
+        page_read_ticks: 20 * config.raft.election_ticks(),
         absent_ticks: u32::try_from(ABSENT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),
         election_timeout_us: u64::try_from(config.raft.election_timeout.as_micros())
             .unwrap_or(u64::MAX),

@@ -67,7 +67,7 @@ impl World {
         let waiter = self.write(leader, format!("without-minority-{}", self.now));
         let voters = self.survivors().into_iter().filter(|it| it.votes_in(&self.ruling.1));
         let voters: Vec<u64> = voters.map(|it| it.raft.id().0).collect();
-        matches!(self.await_answer(waiter), Some(Answer::Write(Ok(_), _)))
+        matches!(self.await_answer(waiter), Some(Answer::Write { result: Ok(_), .. }))
             && voters.into_iter().all(|id| {
                 self.lab.waiters += 1;
                 let waiter = self.lab.waiters;

@@ -58,8 +58,8 @@ pub(super) async fn commit_with_event(
     let request = Request { event: event.map(Box::new), ..command.into() };
     let payload = request.encode();
     match ask_leader(task, node, |wait| Event::Propose(vec![(wait, payload)])).await? {
-        Answer::Write(Ok(Applied::Cataloged { .. }), _) => Some(true),
-        Answer::Write(Ok(Applied::ConditionFailed { .. }), _) => Some(false),
+        Answer::Write { result: Ok(Applied::Cataloged { .. }), .. } => Some(true),
+        Answer::Write { result: Ok(Applied::ConditionFailed { .. }), .. } => Some(false),
         _ => None,
     }
 }

@@ -205,18 +205,22 @@ impl Sim {
             Wait::Change { joins } => match answer {
                 Answer::Changed(outcome) => self.changed(node, joins, outcome),
                 // Another entry took its place.
-                Answer::Write(Err(WriteError::NotLeader(_)), _) => self.report.changes_refused += 1,
-                Answer::Write(Err(WriteError::Unknown(_)), _) => self.report.changes_unknown += 1,
+                Answer::Write { result: Err(WriteError::NotLeader(_)), .. } => {
+                    self.report.changes_refused += 1
+                }
+                Answer::Write { result: Err(WriteError::Unknown(_)), .. } => {
+                    self.report.changes_unknown += 1
+                }
                 other => self.wrong = Some(format!("a change of members ended in {other:?}")),
             },
             Wait::Maintenance => {
-                if let Answer::Write(Ok(Applied::Granted(granted)), _) = answer {
+                if let Answer::Write { result: Ok(Applied::Granted(granted)), .. } = answer {
                     self.report.leases += 1;
                     self.lease = granted.id;
                 }
             }
             Wait::Command(nth) => self.check_result(node, nth, answer),
-            Wait::Fresh => self.fresh = matches!(answer, Answer::Write(Ok(_), _)),
+            Wait::Fresh => self.fresh = matches!(answer, Answer::Write { result: Ok(_), .. }),
             Wait::Call(ticket) => self.answer_call(node, ticket, answer),
         }
     }

@@ -193,7 +193,7 @@ impl Sim {
     }
 
     pub(super) fn check_result(&mut self, node: usize, nth: usize, answer: Answer) {
-        let Answer::Write(Ok(applied), _) = answer else { return };
+        let Answer::Write { result: Ok(applied), .. } = answer else { return };
         let index = self.nodes[node].core.as_ref().expect("it has responded").raft().commit().0;
         self.model.unchecked.push((index, self.sent[nth].clone(), applied.clone()));
         if let Err(why) = self.model.check_results() {

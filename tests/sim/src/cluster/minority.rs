@@ -150,7 +150,7 @@ async fn write_and_read(task: &Task) -> Option<()> {
     let voters = voters.await;
     let write = |wait| Event::Propose(vec![(wait, checks::fresh_write())]);
     let answer = catalog::ask_leader(task, task.choose(&voters)?, write).await?;
-    let Answer::Write(Ok(_), _) = answer else { return None };
+    let Answer::Write { result: Ok(_), .. } = answer else { return None };
     for node in voters {
         task.read(node, |_| Some(())).await?;
     }

@@ -62,7 +62,8 @@ impl Sim {
             checkpoint_dirty_bytes: 1 << 20,
             checkpoint_ample_bytes: 0,
             checkpoint_ticks: 80,
-            active_ticks: if self.plan.long_downs { 20 } else { 80 },
+            removed_ticks: if self.plan.long_downs { 10 } else { 40 },
+            page_read_ticks: if self.plan.long_downs { 100 } else { 400 },
             // Some absent members must need a snapshot.
             absent_ticks: if self.plan.long_downs { 40 } else { 1_000 },
             log_max_bytes: if self.plan.seed.is_multiple_of(3) {

@@ -411,7 +411,7 @@ impl Sim {
         let split = outcome.map(|applied| batch.leases.split(applied));
         for (ids, ticket) in batch.renewals {
             let own = split.as_ref().map(|split| split(&ids)).map_err(WriteError::clone);
-            self.answer_call(node, ticket, Answer::Write(own, 0));
+            self.answer_call(node, ticket, Answer::Write { result: own, steps: 0 });
         }
         self.next_batch(node)
     }
@@ -480,15 +480,15 @@ impl Sim {
                 self.park(node, deadline_us, Waiting::Read(then, Some(self.leader_wait(node))));
                 Ok(())
             }
-            (Waiting::Write(call, write, Until::Renewed), Answer::Write(result, _)) => {
+            (Waiting::Write(call, write, Until::Renewed), Answer::Write { result, .. }) => {
                 let renewal = write.renewal().expect("it was in a batch");
                 let result = result.map(|it| renewal.after_batch(&self.stale_view(node), it));
                 self.after_proposal(call, write, result)
             }
-            (Waiting::Write(call, write, _), Answer::Write(result, _)) => {
+            (Waiting::Write(call, write, _), Answer::Write { result, .. }) => {
                 self.after_proposal(call, write, result)
             }
-            (Waiting::Batch(batch), Answer::Write(result, _)) => {
+            (Waiting::Batch(batch), Answer::Write { result, .. }) => {
                 self.finish_batch(node, batch, result)
             }
             (_, answer) => Err(Violation(format!("a request ended in {answer:?}"))),

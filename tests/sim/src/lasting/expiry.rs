@@ -19,7 +19,8 @@ const SWEEP_BYTES: usize = SWEEP_KEYS << 12;
 const HISTORY_EVENTS: u64 = 64;
 
 fn options(options: &mut CoreOptions) {
-    options.active_ticks = 80;
+    options.removed_ticks = 40;
+    options.page_read_ticks = 400;
     options.checkpoint_dirty_bytes = 1 << 20;
     options.sweep.history_events = HISTORY_EVENTS;
     options.limits = Limits {

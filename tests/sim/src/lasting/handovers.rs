@@ -134,7 +134,7 @@ fn with_leases_a_slow_disk_moves_the_leader_and_distance_does_not() {
 }
 
 #[test]
-fn a_voter_that_is_stopping_or_full_is_no_successor() {
+fn a_voter_that_is_stopping_or_full_is_no_target() {
     for unfit in [2, 3] {
         let mut world = World::new(1, 3);
         world.event(unfit, Event::StepDown);

@@ -127,7 +127,7 @@ fn no_seed_lets_a_stuck_minority_stop_writes() {
     });
 }
 
-/// The successor needs longer to store its own vote than the transfer lasts.
+/// The target needs longer to store its own vote than the transfer lasts.
 #[test]
 fn a_stuck_leader_asks_only_one_voter_to_campaign_on_slow_disks() {
     for seed in 1..=20 {

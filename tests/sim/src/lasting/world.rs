@@ -91,7 +91,8 @@ pub(super) struct World {
 }
 
 fn options(options: &mut CoreOptions) {
-    options.active_ticks = 80;
+    options.removed_ticks = 40;
+    options.page_read_ticks = 400;
     options.checkpoint_dirty_bytes = 128 << 10;
     options.log_retain_bytes = 8 << 20;
     options.sweep.history_events = 256;
@@ -305,7 +306,7 @@ impl World {
         for (number, answer) in
             self.lab.answers.extract_if(.., |waiter, _| self.pending.contains_key(waiter))
         {
-            if matches!(answer, Answer::Write(Ok(_), _)) {
+            if matches!(answer, Answer::Write { result: Ok(_), .. }) {
                 self.writes.push(Write { sent: self.pending[&number], done, number });
             }
         }

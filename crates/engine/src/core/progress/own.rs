@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::core::Core;
+use super::time::{TickingTime, Unchanged};
 use raft::types::Index;
 use wire::Resource;
 
@@ -31,108 +31,116 @@ impl Arrivals {
     }
 }
 
-/// Remembers since when an observation has stayed the same.
-#[derive(Debug)]
-pub(super) struct Unchanged<T>(Option<(T, u64)>);
-
-impl<T> Default for Unchanged<T> {
-    fn default() -> Self {
-        Self(None)
-    }
-}
-
-impl<T: Copy + PartialEq> Unchanged<T> {
-    pub(super) fn observe(&mut self, value: Option<T>, now_us: u64) {
-        if self.0.map(|(old, _)| old) != value {
-            self.0 = value.map(|value| (value, now_us));
-        }
-    }
-
-    /// The observation and its age.
-    pub(super) fn get(&self, now_us: u64) -> Option<(T, u64)> {
-        self.0.map(|(value, since_us)| (value, now_us - since_us))
-    }
-
-    pub(super) fn age_us(&self, now_us: u64) -> u64 {
-        self.get(now_us).map_or(0, |(_, age_us)| age_us)
-    }
+/// The state of this node's work at a tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) applied: Index,
+    pub(super) has_unapplied: bool,
+    /// The log has something to write or to sync.
+    pub(super) is_log_busy: bool,
+    pub(super) awaits_checkpoint: bool,
+    pub(super) checkpoint_steps: u64,
+    /// It has applied all that it has, and the leader has more.
+    pub(super) awaits_entries: bool,
+    /// See [`Arrivals`].
+    pub(super) arrivals: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct OwnWork {
-    pub(super) arrivals: Arrivals,
     /// The number of completed syncs.
-    pub(super) syncs: u64,
+    syncs: u64,
     /// That number, while the log has something to write or to sync.
-    pub(super) log: Unchanged<u64>,
+    log: Unchanged<u64>,
     /// The applied index, while the log has later entries.
-    pub(super) unapplied: Unchanged<Index>,
+    unapplied: Unchanged<Index>,
     /// The steps of the running checkpoint and the applied index, while applying waits for it.
     checkpoint: Unchanged<(u64, Index)>,
     /// The arrivals and the applied index, while this node has to wait for its leader's entries.
     entries: Unchanged<(u64, Index)>,
 }
 
-impl<W> Core<W> {
-    /// A handle for the tasks that receive packets and snapshots.
-    pub fn arrivals(&self) -> Arrivals {
-        self.progress.own.arrivals.clone()
-    }
-
+impl OwnWork {
     /// Runs at every tick.
-    pub(super) fn observe_own_work(&mut self) {
-        let applied = self.applied;
-        let awaits_checkpoint = (applied < self.commit && self.is_ahead_of_the_disk())
-            || (self.arrived.is_some() && self.checkpoints.is_running());
-        // Repairs of corrupt data have their own rules.
-        let awaits_entries = self.is_behind_leader()
-            && applied == self.commit
-            && !self.has_unsynced_entries()
-            && !self.is_rebuilding()
-            && self.log.damaged().is_none();
-        // On a full disk, each attempt to send a snapshot would look like progress.
-        let arrivals = if self.is_disk_full() { 0 } else { self.progress.own.arrivals.count() };
-        let (is_log_busy, steps) = (self.is_log_busy(), self.db.checkpoint_steps());
-        let (own, now_us) = (&mut self.progress.own, self.progress.now_us);
-        own.log.observe(is_log_busy.then_some(own.syncs), now_us);
-        own.unapplied.observe((self.raft.last().index > applied).then_some(applied), now_us);
-        own.checkpoint.observe(awaits_checkpoint.then_some((steps, applied)), now_us);
-        own.entries.observe(awaits_entries.then_some((arrivals, applied)), now_us);
+    pub(super) fn observe(&mut self, facts: Facts, time: TickingTime) {
+        let Facts { applied, checkpoint_steps, arrivals, .. } = facts;
+        self.log.observe(facts.is_log_busy.then_some(self.syncs), time);
+        self.unapplied.observe(facts.has_unapplied.then_some(applied), time);
+        self.checkpoint
+            .observe(facts.awaits_checkpoint.then_some((checkpoint_steps, applied)), time);
+        self.entries.observe(facts.awaits_entries.then_some((arrivals, applied)), time);
     }
 
-    pub(in crate::core) fn is_log_busy(&self) -> bool {
-        self.syncing || self.log.has_staged()
+    pub(super) fn record_sync(&mut self) {
+        self.syncs += 1;
     }
 
-    pub(super) fn has_unsynced_entries(&self) -> bool {
-        self.raft.durable() < self.raft.last().index
+    /// The number of the running sync, if it has taken at least `limit_us`.
+    pub(super) fn overdue_sync(&self, limit_us: u64, time: TickingTime) -> Option<u64> {
+        let is_running = self.log.value() == Some(self.syncs);
+        (is_running && self.log.age_us(time) >= limit_us).then_some(self.syncs)
     }
 
-    /// What this node waits for, and for how many microseconds that has made no progress.
-    pub(super) fn waiting(&self) -> Option<(Resource, u64)> {
-        let (own, now_us) = (&self.progress.own, self.progress.now_us);
-        let log = own.log.get(now_us).map(|(_, us)| (Resource::Log, us));
-        let checkpoint = own.checkpoint.get(now_us).map(|(_, us)| (Resource::Database, us));
-        let source = if self.is_disk_full() { Resource::Database } else { Resource::Link };
-        let entries = own.entries.get(now_us).map(|(_, us)| (source, us));
-        // The longest wait. Among stalls the last wins, because it may have caused the others.
-        let waits = [entries, checkpoint, log].into_iter().flatten();
-        waits.max_by_key(|(_, us)| self.stall_limit_us().min(*us))
+    /// For how long the log has had unapplied entries, and none was applied.
+    pub(super) fn unapplied_us(&self, time: TickingTime) -> u64 {
+        self.unapplied.age_us(time)
     }
 
-    /// What has stalled this node for seconds.
-    pub(in crate::core) fn stalled_on(&self) -> Option<Resource> {
-        let (resource, age_us) = self.waiting()?;
-        (age_us >= self.stall_limit_us()).then_some(resource)
+    /// For how long a checkpoint without progress has kept this node from applying entries.
+    pub(super) fn checkpoint_wait_us(&self, time: TickingTime) -> u64 {
+        self.checkpoint.age_us(time)
     }
 
-    /// Whether a checkpoint without progress keeps this node from applying entries.
-    pub(in crate::core) fn is_stuck(&self) -> bool {
-        self.progress.own.checkpoint.age_us(self.progress.now_us) >= self.stall_limit_us()
+    /// What this node has waited for longest, and for how many microseconds that has made no
+    /// progress. Among stalls the log comes first and then the checkpoint, because each may have
+    /// caused the later ones.
+    pub(super) fn waiting(&self, is_disk_full: bool, time: TickingTime) -> Option<(Resource, u64)> {
+        let source = if is_disk_full { Resource::Database } else { Resource::Link };
+        let waits = [
+            self.entries.value().map(|_| (source, self.entries.age_us(time))),
+            self.checkpoint.value().map(|_| (Resource::Database, self.checkpoint.age_us(time))),
+            self.log.value().map(|_| (Resource::Log, self.log.age_us(time))),
+        ];
+        // Of equal waits, `max_by_key` returns the last.
+        waits.into_iter().flatten().max_by_key(|(_, us)| time.stall_limit_us().min(*us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND_US: u64 = 1_000_000;
+
+    /// What a node waits for after one observation each second. The stall limit is 4 seconds.
+    fn waiting_after(seconds: &[Facts]) -> Option<(Resource, u64)> {
+        let mut own = OwnWork::default();
+        let mut time = TickingTime::new(SECOND_US);
+        for (second, facts) in (1..).zip(seconds) {
+            time.tick(second * SECOND_US);
+            own.observe(*facts, time);
+        }
+        own.waiting(false, time).map(|(resource, us)| (resource, us / SECOND_US))
     }
 
-    /// Like [`Self::is_stuck`], but sooner. If all databases hang, the node that got furthest must not seem to work.
-    pub(in crate::core) fn awaits_checkpoint(&self) -> bool {
-        self.progress.own.checkpoint.age_us(self.progress.now_us) >= self.election_timeout_us()
+    #[test]
+    fn the_longest_wait_is_reported_until_the_log_stalls_too() {
+        let entries = Facts { awaits_entries: true, ..Facts::default() };
+        let both = Facts { is_log_busy: true, ..entries };
+        let seconds = [entries, entries, both, both, both, both, both];
+        assert_eq!(waiting_after(&seconds[..6]), Some((Resource::Link, 5)));
+        assert_eq!(waiting_after(&seconds), Some((Resource::Log, 4)));
+    }
+
+    #[test]
+    fn a_slow_checkpoint_is_no_stall() {
+        let step = |checkpoint_steps| Facts {
+            awaits_checkpoint: true,
+            checkpoint_steps,
+            ..Facts::default()
+        };
+        assert_eq!(waiting_after(&[1, 1, 1].map(step)), Some((Resource::Database, 2)));
+        assert_eq!(waiting_after(&[1, 1, 2].map(step)), Some((Resource::Database, 0)));
+        assert_eq!(waiting_after(&[step(1), Facts::default()]), None);
     }
 }

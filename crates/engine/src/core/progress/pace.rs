@@ -13,7 +13,7 @@ use raft::types::{Membership, NodeId};
 
 /// The period of the estimates.
 pub(super) const SECOND_US: u64 = 1_000_000;
-/// A successor's delay must be shorter by this much, and by the factor [`GAIN_TIMES`]. Followers
+/// A follower's delay must be shorter by this much, and by the factor [`GAIN_TIMES`]. Followers
 /// measure their round trips only while the leader's delay is longer.
 pub(super) const GAIN_US: u64 = 25_000;
 const GAIN_TIMES: u64 = 4;
@@ -40,6 +40,13 @@ impl Bottleneck {
             Self::Link => "link",
         }
     }
+}
+
+/// A commit delay, and its main cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Delay {
+    pub(super) us: u64,
+    pub(super) bottleneck: Bottleneck,
 }
 
 /// The fastest sample of the last second that had any.
@@ -111,7 +118,9 @@ impl Pace {
         self.lateness_us = ((now_us - self.began_us) / self.ticks).saturating_sub(tick_us);
         let is_saturated =
             self.requests >= SATURATING_REQUESTS && self.lateness_us >= SATURATED_LATENESS_US;
-        (self.began_us, self.ticks, self.requests) = (now_us, 0, 0);
+        self.began_us = now_us;
+        self.ticks = 0;
+        self.requests = 0;
         self.sync.end_second();
         self.peers.retain(|_, peer| now_us - peer.measured_at_us < PEER_EXPIRY_US);
         self.peers.values_mut().for_each(|peer| peer.round_trip.end_second());
@@ -127,14 +136,14 @@ impl Pace {
     }
 
     /// The part of the delay that does not depend on other nodes.
-    pub(super) fn own_delay(&self) -> (u64, Bottleneck) {
-        let cause =
+    pub(super) fn own_delay(&self) -> Delay {
+        let bottleneck =
             if self.lateness_us > self.sync_us() { Bottleneck::Cpu } else { Bottleneck::Disk };
-        (self.sync_us() + self.lateness_us, cause)
+        Delay { us: self.sync_us() + self.lateness_us, bottleneck }
     }
 
-    /// The commit delay of node `id` and its main cause. `None` without round trips to a quorum.
-    pub(super) fn delay(&self, id: NodeId, membership: &Membership) -> Option<(u64, Bottleneck)> {
+    /// The commit delay of node `id`. `None` without round trips to a quorum.
+    pub(super) fn delay(&self, id: NodeId, membership: &Membership) -> Option<Delay> {
         let acknowledges_after = |voter| {
             if voter == id {
                 return Some(Reverse(0));
@@ -145,8 +154,8 @@ impl Pace {
         let Reverse(quorum_us) = Quorum::of(membership).reached(acknowledges_after)?;
         let own = self.own_delay();
         // Late ticks and slow syncs of this node also lengthen its round trips.
-        let cause = if quorum_us / 2 > own.0 { Bottleneck::Link } else { own.1 };
-        Some((own.0.max(quorum_us), cause))
+        let bottleneck = if quorum_us / 2 > own.us { Bottleneck::Link } else { own.bottleneck };
+        Some(Delay { us: own.us.max(quorum_us), bottleneck })
     }
 }
 
@@ -179,7 +188,7 @@ mod tests {
     #[test]
     fn the_delay_is_the_longer_of_the_own_sync_and_the_nearest_quorum() {
         let five = Membership { voters: (1..=5).map(NodeId).collect(), ..Membership::default() };
-        let delay = |pace: &Pace| pace.delay(NodeId(1), &five);
+        let delay = |pace: &Pace| pace.delay(NodeId(1), &five).map(|it| (it.us, it.bottleneck));
         let mut pace = Pace::default();
         pace.record_sync(30);
         pace.record_round_trip(NodeId(2), 10, 0);
@@ -190,11 +199,11 @@ mod tests {
         pace.record_peer_sync(NodeId(4), 500);
         assert_eq!(delay(&pace), Some((520, Bottleneck::Link)));
         pace.tick(PEER_EXPIRY_US, 25_000);
-        assert_eq!((delay(&pace), pace.own_delay().1), (None, Bottleneck::Cpu));
+        assert_eq!((delay(&pace), pace.own_delay().bottleneck), (None, Bottleneck::Cpu));
     }
 
     #[test]
-    fn a_successor_must_be_much_faster_in_eight_of_ten_seconds() {
+    fn a_follower_must_be_much_faster_in_eight_of_ten_seconds() {
         let is_enough = |follower_ms: &[u64], leader_ms: u64| {
             let mut wins = Wins::default();
             for ms in follower_ms {

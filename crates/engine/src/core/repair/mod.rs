@@ -11,71 +11,22 @@
 //!
 //! A single node has no peer to ask, so there a store error ends the process.
 
-use std::collections::BTreeSet;
+mod frames;
+mod rebuild;
+
+pub(super) use frames::FrameRequests;
+pub(super) use rebuild::Rebuild;
 
 use bytes::Bytes;
 
 use super::Core;
-use super::digests::Digests;
 use super::full_disk::Work;
 use crate::messages::Actions;
-use raft::message::{Input, NodeHealth};
+use raft::message::Input;
 use raft::types::{EntryKind, Index, NodeId};
 use store::log::frame;
 use store::{StoreError, unless_full};
 use wire::Maintenance;
-
-/// Ticks between two requests for frames.
-const ASK_TICKS: u64 = 10;
-/// Failed requests per peer after which the peers are assumed to have truncated the entries.
-const ASK_ROUNDS: usize = 3;
-/// Ticks between two requests for a whole database.
-const ASK_STATE_TICKS: u64 = 80;
-
-/// Known corruption and the progress of its repair.
-#[derive(Debug, Default)]
-pub(super) struct Health {
-    /// The database ends before the first readable entry of the log, so only a snapshot helps.
-    pub(super) stateless: bool,
-    /// The database is being rebuilt. Readers wait until it has applied this entry.
-    pub(super) rebuild_to: Option<Index>,
-    /// Why the database must be quarantined, while there is no disk space for its replacement.
-    condemned: Option<String>,
-    /// The health last reported to Raft.
-    reported: NodeHealth,
-    /// Frames from a peer that wait until the log can be written.
-    frames: Option<Bytes>,
-    /// The last scrub found corruption.
-    pub(super) disk_damage: bool,
-    /// The generation of the database that the scrubber reads. Findings in another one are ignored.
-    pub(super) scrubbed: u64,
-    /// Entries that are corrupt on the disk and intact in memory. They are written again.
-    pub(super) rewrite: BTreeSet<Index>,
-    /// From this tick on, the database must be rewritten as soon as no defragmentation is running.
-    pub(super) rewrite_db_at: Option<u64>,
-    /// The tick of the last request for frames.
-    asked_at: u64,
-    /// Counts the requests, so that each one goes to another peer.
-    next_peer: usize,
-    asked_for_state_at: u64,
-    /// Requests for frames since the last useful answer.
-    fruitless_requests: usize,
-    pub(super) digests: Digests,
-}
-
-impl Health {
-    pub(super) fn new(stateless: bool, rebuild_to: Option<Index>) -> Self {
-        Self { stateless, rebuild_to, ..Self::default() }
-    }
-
-    /// Records that a snapshot has replaced the database.
-    pub(super) fn database_installed(&mut self) {
-        self.stateless = false;
-        if self.condemned.take().is_some() {
-            self.digests.clear(); // they would condemn the new database too
-        }
-    }
-}
 
 /// The reason for quarantining a database, as an error.
 pub(super) fn bad_database(what: &'static str, why: String) -> StoreError {
@@ -89,27 +40,25 @@ impl<W> Core<W> {
         self.quarantine_condemned(actions)?;
         self.rewrite_damaged_entries(actions)?;
         self.repair_from_frames(actions)?;
-        if self.health.stateless && !self.lacks_entries() {
-            self.health.stateless = false; // a peer did have the frames
+        if self.rebuild.is_stateless() && !self.lacks_entries() {
+            self.rebuild.set_stateless(false); // a peer did have the frames
         }
         if self.amnesia_noted && !self.raft.is_amnesiac() {
             unless_full(self.log.end_amnesia())?;
             self.amnesia_noted = false;
         }
-        if self
-            .health
-            .rebuild_to
-            .is_some_and(|goal| self.has_usable_database() && self.applied >= goal)
-        {
-            self.health.rebuild_to = None;
+        if self.rebuild.try_finish(self.applied) {
             self.db.published().withhold(false);
         }
         self.report_health(actions)
     }
 
-    /// Whether entries can be applied to the database.
-    pub(super) fn has_usable_database(&self) -> bool {
-        !self.health.stateless && self.health.condemned.is_none()
+    /// Records that a snapshot has replaced the database.
+    pub(super) fn note_database_installed(&mut self) {
+        let was_condemned = self.rebuild.snapshot_installed();
+        if was_condemned {
+            self.digests.clear(); // they would condemn the new database too
+        }
     }
 
     /// Whether copies of entries can be appended to the log now.
@@ -119,17 +68,15 @@ impl<W> Core<W> {
 
     /// Repairs the log with the frames that a peer has sent.
     fn repair_from_frames(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let Some(frames) = self.health.frames.clone() else { return Ok(()) };
+        let Some(frames) = self.frame_requests.received() else { return Ok(()) };
         if !self.may_repair_log() {
             return Ok(());
         }
         let repaired = self.log.repair(&frames);
         let Some(repaired) = self.attempted(Work::Repair, repaired)? else { return Ok(()) };
-        self.health.frames = None;
+        self.frame_requests.used(repaired);
         actions.measured.repaired += repaired;
         if repaired > 0 {
-            self.health.asked_at = 0; // this peer may have more of the frames
-            self.health.fruitless_requests = 0;
             self.report_repaired_configs(&frames, actions)?;
         }
         Ok(())
@@ -171,17 +118,17 @@ impl<W> Core<W> {
     /// Reports a change of this node's health to the protocol.
     pub(super) fn report_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let health = self.node_health();
-        if health == self.health.reported {
+        if health == self.reported_health {
             return Ok(());
         }
-        self.health.reported = health;
+        self.reported_health = health;
         self.step_raft(Input::NodeHealth(health), actions)
     }
 
     /// Whether this node has lost its database, and its log is empty after a snapshot. As a
     /// leader it would have nothing to pass on, and no time from which to continue the clock.
     pub(super) fn has_no_data(&self) -> bool {
-        self.health.stateless && self.raft.last().index < self.log.first()
+        self.rebuild.is_stateless() && self.raft.last().index < self.log.first()
     }
 
     /// Begins the repairs that are due, and requests missing data from the peers. Runs at every
@@ -192,8 +139,7 @@ impl<W> Core<W> {
             let why = bad_database("page", "a read detected corruption".into());
             self.rebuild_database(why, actions)?;
         }
-        if self.health.rewrite_db_at.is_some_and(|at| self.ticks >= at) && self.defrag.is_none() {
-            self.health.rewrite_db_at = None;
+        if self.defrag.is_none() && self.findings.take_due_rewrite(self.ticks) {
             self.begin_defrag(None, actions);
         }
         self.request_repairs(actions);
@@ -203,36 +149,24 @@ impl<W> Core<W> {
     /// Requests missing frames or a whole database, if enough time has passed since the last
     /// request.
     fn request_repairs(&mut self, actions: &mut Actions<W>) {
-        let since = self.ticks - self.health.asked_at.min(self.ticks);
         if let Some((first, last)) = self.log.damaged()
             && !self.is_waiting(Work::Repair)
+            && let Some(to) = self.frame_requests.next_request(&self.others(), self.ticks)
         {
-            let others = self.others();
-            if since >= ASK_TICKS && !others.is_empty() {
-                self.health.asked_at = self.ticks;
-                self.health.next_peer += 1;
-                self.health.fruitless_requests += 1;
-                let to = others[self.health.next_peer % others.len()];
-                actions.packets.push(self.maintenance_packet(
-                    to,
-                    Maintenance::Fetch { first, last },
-                    Vec::new(),
-                ));
-            }
+            let request = Maintenance::Fetch { first, last };
+            actions.packets.push(self.maintenance_packet(to, request, Vec::new()));
         }
         // If no peer has the next entry any more, all of them have applied and truncated it, so a
         // snapshot contains it. `self.commit` stops before corrupt entries, so the commit index of
         // the protocol is used here.
         let is_stuck = self.applied < self.raft.commit() && self.lacks_entries();
-        if is_stuck && self.health.fruitless_requests >= ASK_ROUNDS * self.others().len() {
-            self.health.stateless = true;
+        if is_stuck && self.frame_requests.is_hopeless(self.others().len()) {
+            self.rebuild.set_stateless(true);
         }
-        let since = self.ticks - self.health.asked_for_state_at;
-        if self.health.stateless
-            && since >= ASK_STATE_TICKS
-            && let Some(leader) = self.raft.leader().filter(|leader| *leader != self.us.node)
+        if let Some(leader) = self.raft.leader()
+            && leader != self.us.node
+            && self.rebuild.take_due_request(self.ticks)
         {
-            self.health.asked_for_state_at = self.ticks;
             actions.packets.push(self.maintenance_packet(
                 leader,
                 Maintenance::NeedState,
@@ -256,7 +190,7 @@ impl<W> Core<W> {
 
     pub(super) fn receive_frames(&mut self, frames: Bytes) {
         if self.log.damaged().is_some() {
-            self.health.frames = Some(frames);
+            self.frame_requests.receive(frames);
         }
     }
 
@@ -289,30 +223,28 @@ impl<W> Core<W> {
         if self.others().is_empty() {
             return Err(why);
         }
-        let goal = self.health.rebuild_to.unwrap_or_default().max(self.applied);
-        self.health.rebuild_to = Some(goal);
+        self.rebuild.condemn(why.to_string(), self.applied);
         self.db.published().withhold(true);
-        self.health.condemned.get_or_insert_with(|| why.to_string());
         self.quarantine_condemned(actions)?;
         self.report_health(actions)
     }
 
     /// Replaces a condemned database with an empty one, unless a snapshot is about to replace it.
     fn quarantine_condemned(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.health.condemned.is_none() || self.is_installing || !self.may_try(Work::Quarantine)
-        {
+        if !self.rebuild.is_condemned() || self.is_installing || !self.may_try(Work::Quarantine) {
             return Ok(());
         }
         let moved = self.db.quarantine();
         let Some(kept_in) = self.attempted(Work::Quarantine, moved)? else { return Ok(()) };
-        let why = self.health.condemned.take().unwrap_or_default();
+        let applied = self.db.state().applied.index;
+        let is_stateless = self.log.first() > applied.next();
+        let why = self.rebuild.quarantined(is_stateless);
         actions.measured.lost_databases.push(format!("{why}; it is kept in {}", kept_in.display()));
-        self.health.stateless = self.log.first() > self.db.state().applied.index.next();
-        if !self.health.stateless {
-            self.applied = self.db.state().applied.index;
+        if !is_stateless {
+            self.applied = applied;
         }
-        (self.health.asked_at, self.health.asked_for_state_at) = (0, 0);
-        self.health.digests.clear();
+        self.frame_requests.hurry();
+        self.digests.clear();
         Ok(())
     }
 }

@@ -40,18 +40,18 @@ impl Handle {
         }
     }
 
-    /// Waits until this node knows that `heir` leads.
+    /// Waits until this node knows that `target` leads.
     pub async fn wait_until_leads(
         &self,
-        heir: NodeId,
+        target: NodeId,
         timeout: Duration,
     ) -> Result<(), HandoverError> {
         let mut status = self.shared.status.clone();
-        let leads = status.wait_for(|status| status.leader == Some(heir.0));
+        let leads = status.wait_for(|status| status.leader == Some(target.0));
         match tokio::time::timeout(timeout, leads).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(HandoverError::Draining),
-            Err(_) => Err(HandoverError::TooLate(heir)),
+            Err(_) => Err(HandoverError::TooLate(target)),
         }
     }
 }

@@ -13,7 +13,7 @@ use engine::Event;
 use raft::types::NodeId;
 use state::Command;
 
-/// How long a former leader keeps serving after it learns of its successor. Other nodes may learn
+/// How long a former leader keeps serving after it learns of the next leader. Other nodes may learn
 /// of it later, or still have commands in flight to this node.
 const LEADER_SPREAD: Duration = Duration::from_millis(100);
 /// A restart may prolong TTLs by this much, so a shutdown soon after a write needs no entry of its own.

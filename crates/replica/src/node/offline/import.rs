@@ -284,7 +284,9 @@ impl Importer {
         self.settle()?;
         let answers = std::mem::take(&mut self.actions.answers);
         let versions = answers.iter().filter_map(|(_, answer)| {
-            let Answer::Write(Ok(Applied::Put(written)), _) = answer else { return None };
+            let Answer::Write { result: Ok(Applied::Put(written)), .. } = answer else {
+                return None;
+            };
             Some(written.version)
         });
         let versions: Vec<u64> = versions.collect();

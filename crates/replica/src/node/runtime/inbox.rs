@@ -66,7 +66,7 @@ impl<T: Runnable> Inbox<T> {
             Err(TrySendError::Full(())) => WriteError::Overloaded,
             Err(TrySendError::Closed(())) => WriteError::Draining,
         };
-        waiter.answer(Answer::Write(Err(error), 0));
+        waiter.answer(Answer::failed_write(error));
     }
 
     pub(crate) fn run_commands(&self) {
@@ -167,7 +167,7 @@ mod tests {
                     }
                     Task::Event(Event::StepDown) => {
                         for waiter in self.syncing.drain(..) {
-                            waiter.answer(Answer::Write(Err(WriteError::Overloaded), 0));
+                            waiter.answer(Answer::failed_write(WriteError::Overloaded));
                         }
                     }
                     Task::Stop => self.stopped = true,

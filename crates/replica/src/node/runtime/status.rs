@@ -347,11 +347,11 @@ impl MetricsRecorder {
     /// Counts and logs an answer to a client.
     pub(crate) fn answered(&self, answer: &Answer) {
         match answer {
-            Answer::Write(Ok(_), _) => self.metrics.proposals_applied.increment(1),
-            Answer::Write(Err(WriteError::Unknown(_)), _) => {
+            Answer::Write { result: Ok(_), .. } => self.metrics.proposals_applied.increment(1),
+            Answer::Write { result: Err(WriteError::Unknown(_)), .. } => {
                 self.metrics.proposals_unknown.increment(1)
             }
-            Answer::Write(Err(_), _) => self.metrics.proposals_refused.increment(1),
+            Answer::Write { result: Err(_), .. } => self.metrics.proposals_refused.increment(1),
             Answer::Defragmented(Ok(done)) => {
                 self.metrics.db_defrags.done.increment(1);
                 telemetry::log!(

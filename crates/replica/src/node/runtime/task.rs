@@ -81,7 +81,7 @@ impl Waiter {
     /// Sends the response. The client may have disconnected.
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
-            (Self::Command(to), Answer::Write(result, steps)) => {
+            (Self::Command(to), Answer::Write { result, steps }) => {
                 drop(to.send(result.map(|applied| (applied, steps))))
             }
             (Self::Read(to), Answer::Readable) => drop(to.send(Readable::Yes)),
@@ -89,10 +89,13 @@ impl Waiter {
             (Self::Snapshot(to), Answer::Installed(last)) => drop(to.send(last)),
             (Self::Change(to), Answer::Changed(outcome)) => drop(to.send(outcome)),
             // A membership change is a log entry, so it can be lost like a command.
-            (Self::Change(to), Answer::Write(Err(WriteError::NotLeader(leader)), _)) => {
+            (
+                Self::Change(to),
+                Answer::Write { result: Err(WriteError::NotLeader(leader)), .. },
+            ) => {
                 drop(to.send(Err(MembershipError::NotLeader(leader))));
             }
-            (Self::Change(to), Answer::Write(Err(WriteError::Unknown(_)), _)) => {
+            (Self::Change(to), Answer::Write { result: Err(WriteError::Unknown(_)), .. }) => {
                 drop(to.send(Err(MembershipError::Unknown("leadership changed meanwhile"))));
             }
             (Self::Defrag(to), Answer::Defragmented(outcome)) => drop(to.send(outcome)),
