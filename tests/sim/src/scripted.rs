@@ -211,6 +211,16 @@ impl Lab {
         rules: impl Fn(u64) -> Rules,
         tune: fn(&mut CoreOptions),
     ) -> Self {
+        Self::start_founders(founders, &files, &rules, tune)
+    }
+
+    /// Not generic, because a copy for each test's closures would double the time to compile the tests.
+    fn start_founders(
+        founders: u64,
+        files: &dyn Fn(u64) -> Files,
+        rules: &dyn Fn(u64) -> Rules,
+        tune: fn(&mut CoreOptions),
+    ) -> Self {
         let mut lab = Self {
             founders,
             files: (1..=9).map(|id| (id, files(id))).collect(),
@@ -733,16 +743,19 @@ impl Lab {
         id: u64,
         tune: fn(&mut CoreOptions),
     ) -> Self {
-        let mut lab = Self::tuned(founders, files, |_| RULES, tune);
-        let all: Vec<u64> = (1..=founders).collect();
+        Self::tuned(founders, files, |_| RULES, tune).settle_on(id)
+    }
+
+    fn settle_on(mut self, id: u64) -> Self {
+        let all: Vec<u64> = (1..=self.founders).collect();
         let others: Vec<u64> = all.iter().copied().filter(|other| *other != id).collect();
-        lab.elect(id, &others);
-        lab.go_on(&all, 12);
+        self.elect(id, &others);
+        self.go_on(&all, 12);
         for &other in &all {
-            assert_eq!(lab.raft(other).membership().incarnations.len(), all.len());
-            assert_eq!(lab.nodes[&other].core.applied(), lab.raft(id).last().index);
+            assert_eq!(self.raft(other).membership().incarnations.len(), all.len());
+            assert_eq!(self.nodes[&other].core.applied(), self.raft(id).last().index);
         }
-        lab
+        self
     }
 
     /// A node alone, which leads.
