@@ -472,6 +472,14 @@ fn is_voter(membership: &Membership, id: u64, incarnation: u64) -> bool {
     membership.voters.contains(&NodeId(id)) && membership.knows(NodeId(id), incarnation)
 }
 
+const MEMBERSHIP_BUGS: &[&str] =
+    &["lost_data_starts_empty", "removed_id_joins", "unreachable_node_ignored"];
+const RECOVERY_BUGS: &[&str] =
+    &["newer_archive_ignored", "older_survivor_recovers", "quarantine_deletes"];
+const SPLIT_BUGS: &[&str] = &["older_url_forgotten", "sibling_ignored", "successor_forgotten"];
+/// The bugs in `crates/*/bugs` that this simulator notices.
+pub(crate) const BUGS: [&[&str]; 3] = [MEMBERSHIP_BUGS, RECOVERY_BUGS, SPLIT_BUGS];
+
 #[test]
 fn no_plan_for_a_bug_breaks_automatic_membership() {
     let plan = |seed: u64| {
@@ -485,8 +493,11 @@ fn no_plan_for_a_bug_breaks_automatic_membership() {
             _ => Plan::Scaling,
         }
     };
-    let bugs = ["lost_data_starts_empty", "removed_id_joins", "unreachable_node_ignored"];
-    run_seeds(plan, &bugs, &["admitted", "kept out", "outgrown", "quarantined", "rejoined"]);
+    run_seeds(
+        plan,
+        MEMBERSHIP_BUGS,
+        &["admitted", "kept out", "outgrown", "quarantined", "rejoined"],
+    );
 }
 
 #[test]
@@ -498,7 +509,6 @@ fn no_plan_for_a_bug_breaks_a_recovery() {
         4 | 5 => Plan::Disaster(Disaster::Majority, 3),
         _ => Plan::Disaster(Disaster::Majority, 5),
     };
-    let bugs = ["newer_archive_ignored", "older_survivor_recovers", "quarantine_deletes"];
     let situations = [
         "followed the successor",
         "recovered from a survivor",
@@ -509,16 +519,12 @@ fn no_plan_for_a_bug_breaks_a_recovery() {
         "kept a token",
         "withdrew a token",
     ];
-    run_seeds(plan, &bugs, &situations);
+    run_seeds(plan, RECOVERY_BUGS, &situations);
 }
 
 #[test]
 fn no_plan_for_a_bug_hides_a_second_cluster() {
-    run_seeds(
-        |_| Plan::Splits,
-        &["older_url_forgotten", "sibling_ignored", "successor_forgotten"],
-        splits::SITUATIONS,
-    );
+    run_seeds(|_| Plan::Splits, SPLIT_BUGS, splits::SITUATIONS);
 }
 
 /// `tests/mutants/bugs` runs this with each of `bugs`, from `crates/*/bugs`. Each of `situations` must occur.

@@ -4,8 +4,12 @@
 //!
 //! `search.rs` has the variables that select seeds.
 
+use std::fs;
+use std::path::Path;
+
 use testing::Rng;
 
+use crate::automatic;
 use crate::cluster::{self, ArchivePlan, Interlude, InterludeKind, Lie, Plan, Report, Sim};
 use crate::search::{catch, number, run_many};
 
@@ -200,10 +204,12 @@ const BUGS: &[&str] = &[
     "ack_before_sync",
     "ack_damaged",
     "ca_key_lost_for_good",
+    "claim_passes_contender",
     "clock_catches_up",
     "clock_keeps_lost_time",
     "clock_stops",
     "confirm_without_ca_key",
+    "contender_joins_holder",
     "copy_accepted",
     "copy_starts_again",
     "copy_unnoticed",
@@ -215,6 +221,7 @@ const BUGS: &[&str] = &[
     "joined_key_replaced",
     "jwt_outlives_key",
     "jwt_write_unguarded",
+    "last_contender_wakes_nobody",
     "lost_segment_reported",
     "mount_point_filled",
     "needed_segment_pruned",
@@ -279,6 +286,9 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             (plan.faults.biased, plan.faults.every_us) = (0, 400_000);
             plan.chaos_us = 20_000_000;
         }
+        "claim_passes_contender" | "contender_joins_holder" | "last_contender_wakes_nobody" => {
+            (plan.commands, plan.upgrades) = (true, false);
+        }
         "deletion_hides_newer_keys"
         | "deletion_lost_at_restart"
         | "nested_txn_takes_outer_branch" => {
@@ -337,6 +347,26 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         _ => panic!("no plan for {bug}"),
     }
     plan
+}
+
+/// Without a plan, the search for a bug would run no seed.
+#[test]
+fn each_planted_bug_for_the_simulators_has_a_plan() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates");
+    let children =
+        |dir: &Path| fs::read_dir(dir).into_iter().flatten().map(|it| it.expect("readable").path());
+    let mut planted = Vec::new();
+    for patch in children(&crates).flat_map(|dir| children(&dir.join("bugs"))) {
+        let text = fs::read_to_string(&patch).expect("a patch is text");
+        if text.lines().any(|line| line.starts_with("Noticed by: ") && line.contains("simulation"))
+        {
+            planted.push(patch.file_stem().expect("it has a name").to_string_lossy().into_owned());
+        }
+    }
+    let mut planned = [BUGS, &automatic::BUGS.concat()].concat();
+    planted.sort();
+    planned.sort_unstable();
+    assert_eq!(planted, planned);
 }
 
 /// `tests/mutants/bugs` runs this with `BUG=ack_damaged SIM_SEEDS=300` on a copy of the sources that has the

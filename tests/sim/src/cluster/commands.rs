@@ -174,11 +174,12 @@ impl Sim {
         let pause = self.rng.below(longest);
         self.later(pause, Happening::Command);
         let node = self.leader().unwrap_or_else(|| self.someone());
+        let has_contenders = self.model.rules >= state::rules::CONTENDERS;
+        if self.is_running(node) && has_contenders && self.rng.below(3) == 0 {
+            self.contend(node)?;
+        }
         if !self.is_running(node) {
             return Ok(());
-        }
-        if self.model.rules >= state::rules::CONTENDERS && self.rng.below(3) == 0 {
-            return self.contend(node);
         }
         let nth = self.sent.len();
         let can_increment = self.model.rules >= state::rules::INCREMENTS;
