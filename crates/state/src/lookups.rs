@@ -48,7 +48,8 @@ impl Request {
         if let Some(idempotency) = &self.idempotency
             && probe.sample_key()
         {
-            probe.get(Tree::Session, &outcome_key(&scoped(self.owner.as_ref(), &idempotency.key)));
+            let owner = self.outcome_owner(probe.snapshot().state().rules);
+            probe.get(Tree::Session, &outcome_key(&scoped(owner, &idempotency.key)));
         }
         let budget = DeleteBudget::new(limits);
         let header = header_len(self.wall_ms);
