@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use crate::source::{Progress, Report};
-use state::{Change, ChangeBudget, ChangePosition, KeyRange, View};
+use state::{Change, ChangeBudget, ChangeLimit, ChangePosition, KeyRange, View};
 use store::StoreError;
 
 /// The most events examined for one call of a [`Visitor`].
@@ -38,8 +38,7 @@ impl ChangeReader<'_> {
             )));
             self.position = ChangePosition::after(gone.oldest);
         }
-        let limits = (EVENTS_MAX, BYTES_MAX);
-        let budget = ChangeBudget { between: limits, within: limits };
+        let budget = ChangeBudget::from(ChangeLimit { events: EVENTS_MAX, bytes: BYTES_MAX });
         while self.position.revision() < view.revision() {
             let (changes, next) =
                 view.changes_of(&self.position, |key| self.range.contains(key), budget)?;

@@ -67,7 +67,7 @@ pub use expiry::overdue_ms;
 pub use history::changed_keys::ChangedKeys;
 pub use history::past::{RevisionSummary, is_stamped_after};
 pub use history::reason::Reason;
-pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind};
+pub use history::{Change, ChangeBudget, ChangeLimit, ChangePosition, Gone, Kind};
 pub use idempotency::retention::{ExcessOutcomes, OUTCOME_MIN_MS};
 pub use index_check::Indexes;
 pub use keys::meter::{Cost, Meter, Stopped};

@@ -258,7 +258,8 @@ impl View {
         events: usize,
         bytes: usize,
     ) -> Result<Vec<Change>, StoreError> {
-        let budget = ChangeBudget { between: (events, bytes), within: (usize::MAX, usize::MAX) };
+        let budget =
+            ChangeBudget { between: ChangeLimit { events, bytes }, within: ChangeLimit::NONE };
         Ok(self.changes_of(&ChangePosition::after(revision), |_| true, budget)?.0)
     }
 }

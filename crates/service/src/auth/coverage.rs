@@ -170,8 +170,7 @@ fn whatever_a_command_changes_or_tells_is_asked_for() {
         // The routes check the keys of a lease before they end it.
         let ends_lease = matches!(request.command, Command::Revoke { .. } | Command::Unlock { .. });
         let from = state::ChangePosition::after(before.revision());
-        let all = (usize::MAX, usize::MAX);
-        let budget = state::ChangeBudget { between: all, within: all };
+        let budget = state::ChangeBudget::from(state::ChangeLimit::NONE);
         for change in after.changes_of(&from, |_| true, budget).expect("intact").0 {
             changes += 1;
             let is_covered = covers(Verb::Write, &change.key);

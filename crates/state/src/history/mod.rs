@@ -178,13 +178,32 @@ impl ChangePosition {
     }
 }
 
-/// Limits on a read of changes: events examined, of any key, and bytes returned.
+/// A read of changes stops when it reaches either number.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeLimit {
+    /// Events examined, of any key.
+    pub events: usize,
+    /// Bytes returned.
+    pub bytes: usize,
+}
+
+impl ChangeLimit {
+    pub const NONE: Self = Self { events: usize::MAX, bytes: usize::MAX };
+}
+
+/// Limits on a read of changes.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeBudget {
-    /// The events and bytes after which to stop at the next revision boundary.
-    pub between: (usize, usize),
-    /// The events and bytes after which to stop even inside a revision.
-    pub within: (usize, usize),
+    /// Stops the read at the next revision boundary.
+    pub between: ChangeLimit,
+    /// Stops the read even inside a revision.
+    pub within: ChangeLimit,
+}
+
+impl From<ChangeLimit> for ChangeBudget {
+    fn from(limit: ChangeLimit) -> Self {
+        Self { between: limit, within: limit }
+    }
 }
 
 struct Found {
@@ -199,7 +218,7 @@ impl Found {
     fn has_budget(&mut self, revision: u64, budget: ChangeBudget) -> bool {
         let is_next = self.at.next.0 < revision
             || (self.at.next == (revision, 0) && self.at.unfinished.is_none());
-        let (events, bytes) = if is_next { budget.between } else { budget.within };
+        let ChangeLimit { events, bytes } = if is_next { budget.between } else { budget.within };
         if is_next {
             self.at.reach(revision);
         }

@@ -229,7 +229,10 @@ fn the_changes_of_a_deletion_are_read_in_pieces() {
     machine.run(Command::Txn(Txn { then, ..Txn::default() }));
     machine.run(Command::Sweep(keep_all()));
     let view = machine.view();
-    let budget = ChangeBudget { between: (1, 1), within: (4, usize::MAX) };
+    let budget = ChangeBudget {
+        between: ChangeLimit { events: 1, bytes: 1 },
+        within: ChangeLimit { events: 4, ..ChangeLimit::NONE },
+    };
     let (mut keys, mut at) = (Vec::new(), ChangePosition::after(before));
     let mut pieces = 0;
     while at.revision() < view.revision() {

@@ -544,7 +544,7 @@ fn check_past(draw: &mut Draw<'_>, view: &View) {
 
 /// Changes that are read piece by piece are the same, also if the pieces end within revisions.
 fn check_pieces(view: &View, revision: u64, events: usize, bytes: usize) {
-    let budget = ChangeBudget { between: (events, bytes), within: (events, bytes) };
+    let budget = ChangeBudget::from(ChangeLimit { events, bytes });
     let (mut found, mut at) = (Vec::new(), ChangePosition::after(revision));
     while at.revision() < view.revision() {
         let (changes, next) = view.changes_of(&at, |_| true, budget).unwrap();

@@ -177,8 +177,7 @@ fn a_read_of_changes_looks_at_no_key_beyond_its_budget() {
     let write = |number| timed(put(&key(number % 30), &value(number), Lifetime::Endless));
     machine.apply_all(&(0..80).map(write).collect::<Vec<_>>());
 
-    let limit = (usize::MAX, 256 << 10);
-    let budget = ChangeBudget { between: limit, within: limit };
+    let budget = ChangeBudget::from(ChangeLimit { bytes: 256 << 10, ..ChangeLimit::NONE });
     let looked = std::cell::Cell::new(0);
     let wanted = |_: &[u8]| {
         looked.set(looked.get() + 1);

@@ -1,6 +1,6 @@
 //! Clients with one operation each. They retry idempotent writes through any node.
 
-use state::{ChangeBudget, ChangePosition, View};
+use state::{ChangeBudget, ChangeLimit, ChangePosition, View};
 
 use super::accounts::{ACCOUNT_TOKEN, FILE_TOKEN, OPERATOR_TOKEN};
 use super::requests::{Consistency, Operation, Origin, Response};
@@ -238,7 +238,7 @@ impl Sim {
         });
         for (entry, key, caller, owner) in named {
             let index = entry.id.index.0;
-            let budget = ChangeBudget { between: (1, usize::MAX), within: (1, usize::MAX) };
+            let budget = ChangeBudget::from(ChangeLimit { events: 1, ..ChangeLimit::NONE });
             // A page may be corrupt.
             let changes = view.changes_of(&ChangePosition::after(index - 1), |_| true, budget);
             let mut changes = changes.into_iter().flat_map(|(all, _)| all);

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 
 use reference::{Keys, SMALL_LIMITS, found, succeeds, usage};
 use state::{
-    ChangeBudget, ChangePosition, Compare, CounterFault, Found, Granted, Increment, Kind, Meter,
-    OpResult, Order, OverQuota, OwnedRecord, Query, Stopped, Subject, Usage, View,
+    ChangeBudget, ChangeLimit, ChangePosition, Compare, CounterFault, Found, Granted, Increment,
+    Kind, Meter, OpResult, Order, OverQuota, OwnedRecord, Query, Stopped, Subject, Usage, View,
 };
 
 use super::events::EventModel;
@@ -134,8 +134,7 @@ impl Model {
                 return Ok(Some(format!("{query:?} at {revision}: {actual:?}, not {expected:?}")));
             }
         }
-        let unlimited = (usize::MAX, usize::MAX);
-        let budget = ChangeBudget { between: unlimited, within: unlimited };
+        let budget = ChangeBudget::from(ChangeLimit::NONE);
         let changes =
             view.changes_of(&ChangePosition::after(past), |_| true, budget)?.0.into_iter();
         let mut actual: Vec<_> = changes

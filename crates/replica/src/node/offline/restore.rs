@@ -290,9 +290,11 @@ fn complete(
     change_rows(&mut db, Table::Accounts, &draft.withdrawal.rows)?;
     let source =
         Ancestor { cluster: draft.source, index: db.state().applied.index.0, replaced_ms: None };
-    let of_copy = source.with_older(View::new(db.published().snapshot()).ancestors()?);
+    let view = View::new(db.published().snapshot());
+    let of_copy = source.with_older(view.ancestors()?);
     let mut ancestors = draft.ancestors.clone().unwrap_or(of_copy);
-    let mut origins = View::new(db.published().snapshot()).origins()?;
+    let mut origins = view.origins()?;
+    drop(view);
     origins.insert(0, Origin { cluster: source.cluster, index: source.index });
     let (dropped_backup_url, members) = match purpose {
         Purpose::Restore => (drop_archive(&mut db)?, config.members()),

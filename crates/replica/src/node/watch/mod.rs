@@ -28,17 +28,17 @@ use tokio::sync::{Semaphore, watch};
 use crate::tasks;
 use engine::{AccountsMirror, Backlog, Core};
 use hub::{Audience, Hub};
-use state::{Change, ChangeBudget, ChangePosition, Gone, KeyRange, View};
+use state::{Change, ChangeBudget, ChangeLimit, ChangePosition, Gone, KeyRange, View};
 use store::{Published, StoreError};
 use telemetry::metrics::WatchMetrics;
 
 /// Events that one read of the history examines, and bytes of changes that it returns. A watch that
 /// reads the history by itself may get a part of a revision.
-const PIECE: (usize, usize) = (4096, 256 << 10);
+const PIECE: ChangeLimit = ChangeLimit { events: 4096, bytes: 256 << 10 };
 /// The largest revision that all watches share. Of a larger one only the keys are matched once, and
 /// the watches that it concerns read it by themselves. So a deletion of many keys costs little
 /// memory.
-const SHARED_MAX: (usize, usize) = (16 * PIECE.0, 4 * PIECE.1);
+const SHARED_MAX: ChangeLimit = ChangeLimit { events: 16 * PIECE.events, bytes: 4 * PIECE.bytes };
 /// Watches that may read the history at the same time. Others wait.
 pub const HISTORY_READERS: usize = 2;
 /// Polling interval while the database is corrupt or being rebuilt. No event signals its recovery.
@@ -335,7 +335,9 @@ impl Changes {
                 keys.borrow_mut().push(Bytes::copy_from_slice(key));
                 false
             };
-            at = view.changes_of(&at, collect, ChangeBudget { between: (0, 0), within: PIECE })?.1;
+            let one_revision =
+                ChangeBudget { between: ChangeLimit { events: 0, bytes: 0 }, within: PIECE };
+            at = view.changes_of(&at, collect, one_revision)?.1;
             self.hub().match_keys(&keys.into_inner(), &mut audience);
         }
         Ok(audience)
@@ -649,7 +651,7 @@ impl Changes {
             return Err(PastError::Released);
         }
         let wanted = |key: &[u8]| selectors.iter().any(|selector| selector.selects(key));
-        let budget = ChangeBudget { between: PIECE, within: PIECE };
+        let budget = ChangeBudget::from(PIECE);
         let (changes, reached) = view.changes_of(from, wanted, budget).map_err(PastError::Store)?;
         Ok(Some(Past { revisions: by_revision(changes, longest), reached, view }))
     }
