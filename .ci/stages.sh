@@ -9,6 +9,7 @@
 #
 #   main     the default
 #   spare    at the lowest priority, on the CPU time that the other lanes leave. Its stages start no server
+#   compile  like spare, for stages that use cargo's release directory. Cargo locks that during a build
 #   side     for stages that mostly wait. They start their servers through `isolated`, so that no ports collide
 #   alone    waits until the other lanes have finished
 set -euo pipefail
@@ -86,22 +87,20 @@ run_stages() {
 }
 
 run_stage() {
-    local start=$SECONDS result=ok cpu_before cpu
     current=$1
-    read_cpu_seconds cpu_before
     printf '\n=== %s\n' "$current"
-    "stage_${current//-/_}"
-    read_cpu_seconds cpu
-    printf '=== %s: %s in %ss, with %ss of CPU time\n' "$current" "$result" "$((SECONDS - start))" "$((cpu - cpu_before))"
-    printf '%6ss %6ss  %-8s %s\n' "$((SECONDS - start))" "$((cpu - cpu_before))" "$result" "$current" >>"$work/summary"
+    # In a subshell, so that the CPU time of a lane that ends meanwhile does not count.
+    (
+        local start=$SECONDS result=ok cpu
+        trap kill_server EXIT
+        "stage_${current//-/_}"
+        # The second line has the children that the stage has waited for. In a pipeline, it would be empty.
+        times >"$work/$current.times"
+        cpu=$(awk -F '[ms ]+' 'NR == 2 { print int(60 * ($1 + $3) + $2 + $4) }' "$work/$current.times")
+        printf '=== %s: %s in %ss, with %ss of CPU time\n' "$current" "$result" "$((SECONDS - start))" "$cpu"
+        printf '%6ss %6ss  %-8s %s\n' "$((SECONDS - start))" "$cpu" "$result" "$current" >>"$work/summary"
+    )
     current=
-}
-
-# read_cpu_seconds VARIABLE: the CPU time of the finished children of this lane, without processes that nobody waited for.
-read_cpu_seconds() {
-    # In a pipeline, `times` would describe a new subshell.
-    times >"$work/$current.times"
-    printf -v "$1" %d "$(awk -F '[ms ]+' 'NR == 2 { print int(60 * ($1 + $3) + $2 + $4) }' "$work/$current.times")"
 }
 
 run_lanes() {
@@ -129,7 +128,7 @@ start_lane() {
     set -m
     (
         set +m
-        [ "$1" != spare ] || renice -n 19 -p "$BASHPID" >/dev/null
+        [[ $1 != @(spare|compile) ]] || renice -n 19 -p "$BASHPID" >/dev/null
         for name in "${stages[@]}"; do
             [ "${lanes[$name]}" = "$1" ] || continue
             echo "$name" >"$work/$1.lane"
@@ -179,11 +178,6 @@ finish() {
             echo "stopped the stage $(cat "$work/$lane.lane"); its log is target/ci/$lane-lane.log"
         fi
     done
-    if [ -n "$server" ]; then
-        kill -9 "$server" 2>/dev/null || true
-        echo "--- the server's last warnings; its whole log is target/ci/server.log:"
-        grep -E 'WARN|ERROR|panicked' "$out/server.log" | tail -n 5 || true
-    fi
     rm -rf "$work"
     [ -z "$current" ] || { echo "FAILED in stage: $current (${SECONDS}s since the start)"; exit 1; }
 }
@@ -250,8 +244,11 @@ need_go() {
 }
 
 need_binaries() {
+    # A second call would wait for any other lane that compiles.
+    [ ! -e "$work/binaries" ] || return 0
     need npm
     cargo build --quiet --profile "$profile" --locked
+    touch "$work/binaries"
 }
 
 # Builds the wheel and the npm package, and installs them with their tests in $clients, outside of the checkout.
@@ -329,6 +326,14 @@ start_server() {
     server=$!
     curl -fsS --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null "$base/readyz" 2>/dev/null ||
         fail "/readyz did not respond"
+}
+
+# After a failure between `start_server` and `stop_server`.
+kill_server() {
+    [ -n "$server" ] || return 0
+    kill -9 "$server" 2>/dev/null || true
+    echo "--- the server's last warnings; its whole log is target/ci/server.log:"
+    grep -E 'WARN|ERROR|panicked' "$out/server.log" | tail -n 5 || true
 }
 
 stop_server() {
