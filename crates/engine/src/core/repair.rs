@@ -1,21 +1,15 @@
 //! Detects and repairs local corruption.
 //!
 //! * *Corrupt log entries*: the node still knows their indexes and terms, and requests their frames
-//!   from one peer after the other. The chain of checksums verifies the frames, so any peer will
+//!   from one peer after the other (`frame_requests.rs`). The chain of checksums verifies the frames, so any peer will
 //!   do. Until then the protocol knows about the corruption: the node acknowledges and applies
 //!   nothing from the first corrupt entry on, and does not lead.
-//! * *A lost database*: the file is moved away, and the state is rebuilt. If the log reaches back
+//! * *A lost database*: the file is moved away, and the state is rebuilt (`rebuild.rs`). If the log reaches back
 //!   to the first entry, it is rebuilt from there, and otherwise from a snapshot of the leader.
 //!   Meanwhile the node appends and votes, because its log is intact, but it answers no reads.
 //! * *A different state*: a node that differs from a majority (`digests.rs`) treats its database as lost.
 //!
 //! A single node has no peer to ask, so there a store error ends the process.
-
-mod frames;
-mod rebuild;
-
-pub(super) use frames::FrameRequests;
-pub(super) use rebuild::Rebuild;
 
 use bytes::Bytes;
 

@@ -10,7 +10,7 @@ const REQUEST_TICKS: u64 = 10;
 const REQUEST_ROUNDS: usize = 3;
 
 #[derive(Debug, Default)]
-pub(in crate::core) struct FrameRequests {
+pub(super) struct FrameRequests {
     /// Frames from a peer that wait until the log can be written.
     received: Option<Bytes>,
     /// The tick of the last request.

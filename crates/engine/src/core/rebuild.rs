@@ -9,7 +9,7 @@ use raft::types::Index;
 const REQUEST_TICKS: u64 = 80;
 
 #[derive(Debug)]
-pub(in crate::core) struct Rebuild {
+pub(super) struct Rebuild {
     /// The database ends before the first readable entry of the log, so only a snapshot helps.
     is_stateless: bool,
     /// Readers wait until the database has applied this entry.
@@ -21,15 +21,15 @@ pub(in crate::core) struct Rebuild {
 }
 
 impl Rebuild {
-    pub(in crate::core) fn new(is_stateless: bool, goal: Option<Index>) -> Self {
+    pub(super) fn new(is_stateless: bool, goal: Option<Index>) -> Self {
         Self { is_stateless, goal, condemned: None, requested_at: 0 }
     }
 
-    pub(in crate::core) fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.goal.is_some()
     }
 
-    pub(in crate::core) fn is_stateless(&self) -> bool {
+    pub(super) fn is_stateless(&self) -> bool {
         self.is_stateless
     }
 
@@ -42,7 +42,7 @@ impl Rebuild {
     }
 
     /// Whether entries can be applied to the database.
-    pub(in crate::core) fn has_usable_database(&self) -> bool {
+    pub(super) fn has_usable_database(&self) -> bool {
         !self.is_stateless && !self.is_condemned()
     }
 
