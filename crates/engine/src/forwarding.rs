@@ -26,7 +26,7 @@ pub fn encode_reply(reply: &Attempt) -> Bytes {
             | WriteError::Unavailable(_),
         ) => out.put_u8(1),
         Err(WriteError::Overloaded) => out.put_u8(2),
-        Err(WriteError::Full { limit, actual }) => {
+        Err(WriteError::QuotaExceeded { limit, actual }) => {
             out.put_u8(3);
             out.put_u64_le(*limit);
             out.put_u64_le(*actual);
@@ -54,7 +54,7 @@ pub fn decode_reply(mut bytes: Bytes) -> Option<Attempt> {
         2 => Err(WriteError::Overloaded),
         3 => match (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?) {
             (0, 0) => Err(WriteError::NoSpace),
-            (limit, actual) => Err(WriteError::Full { limit, actual }),
+            (limit, actual) => Err(WriteError::QuotaExceeded { limit, actual }),
         },
         4 => Err(WriteError::Unknown("the leader could not confirm it")),
         _ => return None,
@@ -75,7 +75,7 @@ mod tests {
             (Ok((applied, WriteReceipt { revision: 5, time_ms: 6, steps: 7 })), encoded),
             (Err(WriteError::NotLeader(None)), vec![1]),
             (Err(WriteError::Overloaded), vec![2]),
-            (Err(WriteError::Full { limit: 9, actual: 10 }), pair(3, 9, 10)),
+            (Err(WriteError::QuotaExceeded { limit: 9, actual: 10 }), pair(3, 9, 10)),
             (Err(WriteError::NoSpace), pair(3, 0, 0)),
             (Err(WriteError::Unknown("the leader could not confirm it")), vec![4]),
         ] {

@@ -8,9 +8,10 @@
 //! | the leader's snapshot | nothing; only followers have it |
 //! | the reserve | writes that grow the database, unless its file has free pages |
 //! | the next log segment | writes that grow the database |
-//! | a checkpoint, or the core's own writes | all writes but lease renewals |
+//! | a checkpoint, or the core's own writes | all writes but lease renewals without an idempotency key or a fence |
 //!
-//! While another voter may still take over, such writes wait instead: see `core/leadership`.
+//! While another voter may still take over, such writes wait instead, at most until their deadline: see
+//! `core/leadership`. [`state::Command::grows`] says which writes grow the database.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -41,7 +41,7 @@ pub enum WriteError {
     Overloaded,
     /// The database has reached its quota.
     #[error("the database reached its quota of {limit} bytes with {actual}")]
-    Full {
+    QuotaExceeded {
         /// Bytes allowed.
         limit: u64,
         /// Bytes used.

@@ -476,7 +476,7 @@ impl From<WriteError> for ApiError {
             WriteError::Draining => Self::shutting_down(),
             WriteError::Unavailable(why) => why.into(),
             WriteError::Overloaded => Self::Overloaded,
-            WriteError::Full { limit, actual } => Self::QuotaExceeded { limit, actual },
+            WriteError::QuotaExceeded { limit, actual } => Self::QuotaExceeded { limit, actual },
             WriteError::NoSpace => Self::NoSpace("the disk is full; reads still work"),
             WriteError::Unknown(why) => Self::OutcomeUnknown(why),
         }

@@ -98,7 +98,8 @@ fn no_seed_loses_an_acknowledged_write() {
     }
     assert_eq!(managed.missing(), None, "no seed has reached this situation");
     total.copies.assert_exercised();
-    total.io_faults.assert_exercised(seeds);
+    let further = (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.io_faults);
+    total.io_faults.assert_exercised(seeds, further.map(|plan| run(plan).io_faults));
     total.minority.assert_exercised(seeds);
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");

@@ -13,7 +13,7 @@ impl<W> Core<W> {
 
     /// Drops the waiters that `is_abandoned` selects, without an answer. Their entries stay in the log.
     pub fn forget_abandoned(&mut self, is_abandoned: impl Fn(&W) -> bool) {
-        self.reads.forget(&is_abandoned);
-        self.proposals.forget(&is_abandoned, self.now.mono_us);
+        self.reads.drop_abandoned(&is_abandoned);
+        self.proposals.drop_abandoned(&is_abandoned, self.now.mono_us);
     }
 }

@@ -51,7 +51,7 @@ impl<W> Core<W> {
             (Alarm::NotAMember, !self.is_member() && !self.replays_older_members()),
             (Alarm::ForeignMember, self.has_foreign_member() && !self.replays_older_members()),
             (Alarm::PeerSilent, self.silence.is_alarm()),
-            (Alarm::SnapshotRefused, self.transfers.is_alarm()),
+            (Alarm::SnapshotRefused, self.snapshot_transfers.is_alarm()),
             (Alarm::LearnerStalled, self.learners.is_alarm()),
             (Alarm::ApplyLag, self.apply_lag() >= APPLY_LAG_MAX),
             (Alarm::ClockDiffers, self.clock_differs()),
@@ -76,7 +76,7 @@ impl<W> Core<W> {
         let is_busy = self.syncing
             || self.checkpoints.is_running()
             || self.defrag.is_some()
-            || self.arrived.is_some()
+            || self.arrived_snapshot.is_some()
             || self.waits_for_space()
             || self.is_disk_full()
             || self.wants_to_hand_over()

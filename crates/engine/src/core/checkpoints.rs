@@ -268,7 +268,7 @@ impl<W> Core<W> {
     pub(super) fn is_checkpoint_due(&self) -> bool {
         self.checkpoints.is_due(Usage::from(&self.db), self.ticks, self.ticks - self.wrote_at_tick)
             && !self.is_swapping()
-            && self.arrived.is_none()
+            && self.arrived_snapshot.is_none()
             && self.rebuild.has_usable_database()
     }
 

@@ -144,7 +144,7 @@ impl<W> Core<W> {
 
     /// A received snapshot makes the copy useless, so the swap waits for its installation.
     pub(super) fn can_swap(&self) -> bool {
-        self.is_swapping() && self.arrived.is_none()
+        self.is_swapping() && self.arrived_snapshot.is_none()
     }
 
     pub(super) fn is_copying(&self) -> bool {

@@ -24,14 +24,14 @@ impl<W> Core<W> {
     /// Keeps a snapshot for [`Core::install_arrived`], in place of one that Raft has not accepted.
     pub(super) fn snapshot_arrived(&mut self, arrived: Arrived<W>, actions: &mut Actions<W>) {
         let rejected =
-            if self.is_installing { Some(arrived) } else { self.arrived.replace(arrived) };
+            if self.is_installing { Some(arrived) } else { self.arrived_snapshot.replace(arrived) };
         actions.answers.extend(rejected.map(|it| (it.waiter, Answer::Installed(None))));
     }
 
     /// Installs a received snapshot as soon as no job is running, because log and database change
     /// together.
     pub(super) fn install_arrived(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.arrived.is_none() {
+        if self.arrived_snapshot.is_none() {
             return Ok(());
         }
         let must_wait = self.is_log_busy()
@@ -42,11 +42,11 @@ impl<W> Core<W> {
         }
         if self.check_displaced() {
             // Its path may lead to another node's file now, so that is not removed.
-            let rejected = if self.is_installing { None } else { self.arrived.take() };
+            let rejected = if self.is_installing { None } else { self.arrived_snapshot.take() };
             actions.answers.extend(rejected.map(|it| (it.waiter, Answer::Installed(None))));
             return Ok(());
         }
-        let Some(arrived) = self.arrived.take() else { return Ok(()) };
+        let Some(arrived) = self.arrived_snapshot.take() else { return Ok(()) };
         if !must_wait && (self.is_installing || self.accept(&arrived, actions)?) {
             return self.install(arrived, actions);
         }
@@ -59,7 +59,7 @@ impl<W> Core<W> {
     /// Raft has accepted cannot be given up.
     fn must_give_up_space(&self) -> bool {
         let log_waits = self.is_waiting(Work::Log) && self.stalled_on() == Some(Resource::Log);
-        let checkpoint_waits = self.is_disk_full() && self.is_stuck();
+        let checkpoint_waits = self.is_disk_full() && self.has_hung_checkpoint();
         !self.is_installing && (log_waits || checkpoint_waits)
     }
 
@@ -72,7 +72,7 @@ impl<W> Core<W> {
         // Log and database agree, whether both were replaced or neither.
         unless_full(self.log.end_install())?;
         let Some(old) = old else {
-            self.arrived = Some(arrived);
+            self.arrived_snapshot = Some(arrived);
             return Ok(());
         };
         actions.garbage.push(Garbage::Db(Box::new(old)));

@@ -15,7 +15,7 @@ impl<W> Core<W> {
         assert!(self.synced_io <= self.io, "only issued writes are synced");
         assert!(self.wrote_at_tick.max(self.member_at_tick) <= self.ticks, "ticks only grow");
         assert!(
-            !self.is_installing || self.arrived.is_some(),
+            !self.is_installing || self.arrived_snapshot.is_some(),
             "the snapshot is kept until installed"
         );
         self.proposals.assert_invariants(self.applied);

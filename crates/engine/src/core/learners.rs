@@ -78,7 +78,7 @@ impl<W> Core<W> {
             let learner = learners.entry(id).or_insert_with(|| Learner::new(waits_for, self.ticks));
             let lag = raft.last().index.0.saturating_sub(progress.matched.0);
             let lag = (progress.silent_ticks < raft.election_ticks()).then_some(lag);
-            let stall = learner.observe(lag, self.transfers.is_under_way(id), self.ticks);
+            let stall = learner.observe(lag, self.snapshot_transfers.is_under_way(id), self.ticks);
             if std::mem::replace(&mut learner.stall, stall) != stall {
                 actions.measured.stalled_learners.extend(stall.map(|stall| (id, stall)));
             }

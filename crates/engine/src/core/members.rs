@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use super::protocol::Content;
+use super::protocol::AppendContent;
 use crate::bootstrap::{Applicant, LeaderKnowledge};
 use crate::membership::{MemberChange, MembershipError};
 use crate::messages::Actions;
@@ -130,7 +130,7 @@ impl<W> Core<W> {
         let waited = u32::try_from(self.ticks - since_tick).unwrap_or(u32::MAX);
         self.step_raft_with(
             Input::Reconfigure { target, waited },
-            Content::Author(author),
+            AppendContent::Author(author),
             actions,
         )?;
         let outcome = self.effects().reconfigured.take().expect("answered in the same step");

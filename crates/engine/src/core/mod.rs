@@ -26,8 +26,20 @@
 //!   that was sent early is not committed early.
 //! * A client is answered only after its entry was applied, which is after it was committed.
 //!
-//! Nothing here blocks. Slow work is returned as a job in the actions, and its result comes back as
-//! an event.
+//! Slow work is returned as a job in the actions, and its result comes back as an event. So a step
+//! blocks only on a write to the page cache, or on a page that no job has read in time.
+//!
+//! # The files
+//!
+//! | subject | files |
+//! |---|---|
+//! | a request's path | `proposals`, `reads`, `protocol`, `replicate`, `window`, `apply`, `page_reads`, `page_job`, `abandoned` |
+//! | who leads, and who serves | `leadership`, `progress`, `round_trips`, `availability`, `ready`, `silence`, `alarms` |
+//! | members and upgrades | `changes`, `members`, `addresses`, `learners`, `rules`, `cluster_events`, `maintenance` |
+//! | time and expiry | `clock`, `sweep`, `sweep_rounds` |
+//! | the files on disk | `checkpoints`, `log_retention`, `snapshot_transfers`, `installation`, `defrag`, `defrag_job`, `full_disk` |
+//! | corruption | `repair`, `rebuild`, `frame_requests`, `scrub`, `digests` |
+//! | files that were moved, copied or rolled back | `displaced`, `duplicate`, `disk_rollback`, `replaced`, `ending` |
 
 mod abandoned;
 mod addresses;
@@ -96,7 +108,7 @@ pub use rules::WAYS_TO_UPGRADE;
 use silence::Silence;
 use snapshot_transfers::SnapshotTransfers;
 
-use super::messages::{Actions, Answer, Arrived, Event, Garbage, Now};
+use super::messages::{Actions, Arrived, Event, Garbage, Now};
 use super::open::Parts;
 use raft::Raft;
 use raft::message::{Effects, Input, IoToken, NodeHealth, Replicate};
@@ -203,8 +215,8 @@ pub struct Core<W> {
     changes: Vec<changes::ChangeRequest<W>>,
     reads: PendingReads<W>,
     /// A received snapshot, which is installed when no job is running.
-    arrived: Option<Arrived<W>>,
-    /// Raft has accepted `arrived`, and waits for its installation.
+    arrived_snapshot: Option<Arrived<W>>,
+    /// Raft has accepted `arrived_snapshot`, and waits for its installation.
     is_installing: bool,
     /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
@@ -230,11 +242,11 @@ pub struct Core<W> {
     sweep_state: sweep::SweepState,
     /// The hard state records that this node may have lost acknowledged entries.
     amnesia_noted: bool,
-    transfers: SnapshotTransfers,
+    snapshot_transfers: SnapshotTransfers,
     silence: Silence,
     learners: Learners,
     /// Members whose committed entries were replaced.
-    reports: replaced::Reports,
+    replaced_members: replaced::Reports,
     /// Set when the process must exit.
     ending: Option<ending::Ending>,
     addresses: addresses::Addresses,
@@ -288,10 +300,10 @@ impl<W> Core<W> {
             readiness: Readiness::default(),
             monitor: progress::WorkMonitor::new(options.election_timeout_us),
             leadership: leadership::Leadership::default(),
-            transfers: SnapshotTransfers::default(),
+            snapshot_transfers: SnapshotTransfers::default(),
             silence: Silence::default(),
             learners: Learners::default(),
-            reports: replaced::Reports::load(&*disk, &db),
+            replaced_members: replaced::Reports::load(&*disk, &db),
             ending: None,
             addresses: addresses::Addresses::default(),
             upgrade_request: cluster_events::UpgradeRequest::default(),
@@ -332,7 +344,7 @@ impl<W> Core<W> {
             proposals: Proposals::new(),
             changes: Vec::new(),
             reads: PendingReads::new(),
-            arrived: None,
+            arrived_snapshot: None,
             is_installing: false,
         }
     }
@@ -480,7 +492,7 @@ impl<W> Core<W> {
                 self.finalize_upgrade(author, actions);
                 Ok(())
             }
-            Event::StepDown => self.step_down(actions),
+            Event::StepDown => self.begin_stopping(actions),
         }
     }
 
@@ -488,7 +500,7 @@ impl<W> Core<W> {
         self.ticks += 1;
         self.observe_progress();
         self.apply_lag.observe(self.applied, self.raft.commit(), self.now.mono_us);
-        self.check_health(actions)?;
+        self.begin_due_repairs(actions)?;
         self.reclaim_space_when_full(actions)?;
         // The tick may send heartbeats, and a lease is counted from the time when they are sent.
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
@@ -515,21 +527,6 @@ impl<W> Core<W> {
             self.log.stage_mark();
         }
         Ok(())
-    }
-
-    fn submit_reads(
-        &mut self,
-        waiters: Vec<W>,
-        actions: &mut Actions<W>,
-        input: impl Fn(u64) -> Input,
-    ) -> Result<(), StoreError> {
-        if self.unavailable().is_some() {
-            actions.answers.extend(waiters.into_iter().map(|it| (it, Answer::NotReadable(None))));
-            return Ok(());
-        }
-        self.note_requests(waiters.len());
-        let token = self.reads.submit(waiters);
-        self.step_raft(input(token), actions)
     }
 
     /// Completes a step: writes, sends and applies what the events since the last call led to. It

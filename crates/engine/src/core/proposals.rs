@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Core;
-use super::protocol::Content;
+use super::protocol::AppendContent;
 use crate::messages::{Actions, Answer};
 use crate::write::WriteError;
 use raft::message::{Input, Refusal};
@@ -77,7 +77,7 @@ impl<W> Proposals<W> {
         }
     }
 
-    pub(super) fn forget(&mut self, is_abandoned: impl Fn(&W) -> bool, now_us: u64) {
+    pub(super) fn drop_abandoned(&mut self, is_abandoned: impl Fn(&W) -> bool, now_us: u64) {
         let is_old = |it: &Proposal<W>| now_us.saturating_sub(it.since_us) >= ABANDONED_US;
         if self.0.front().is_some_and(is_old) {
             self.0.retain(|it| !is_old(it) || !is_abandoned(&it.waiter));
@@ -156,7 +156,11 @@ impl<W> Core<W> {
             .map(|payload| u32::try_from(payload.len()).expect("values are far below 4 GiB"))
             .collect();
         self.effects().proposed = None;
-        self.step_raft_with(Input::Propose { sizes }, Content::Proposed(kind, payloads), actions)?;
+        self.step_raft_with(
+            Input::Propose { sizes },
+            AppendContent::Proposed(kind, payloads),
+            actions,
+        )?;
         Ok(self.effects().proposed.take().expect("the protocol answers it in the same step"))
     }
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::Core;
-use crate::messages::{Actions, Answer};
-use raft::message::{Append, AppendSource, Effects, Input, Message, ReadOutcome};
+use crate::messages::Actions;
+use raft::message::{Append, AppendSource, Effects, Input, Message};
 use raft::types::{EntryKind, Index, LogId};
 use store::StoreError;
 use store::log::frame::Verified;
@@ -12,7 +12,7 @@ use telemetry::logs::target::RAFT;
 
 /// What the log needs for the entries that an input may append. Raft sees only their sizes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Content<'a> {
+pub(super) enum AppendContent<'a> {
     None,
     /// The frames in a peer's packet.
     Received(&'a Verified<'a>),
@@ -29,13 +29,13 @@ impl<W> Core<W> {
         input: Input,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        self.step_raft_with(input, Content::None, actions)
+        self.step_raft_with(input, AppendContent::None, actions)
     }
 
     pub(super) fn step_raft_with(
         &mut self,
         input: Input,
-        content: Content<'_>,
+        content: AppendContent<'_>,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         let mut effects = self.effects.take().unwrap_or_default();
@@ -80,21 +80,7 @@ impl<W> Core<W> {
             self.commit = commit;
         }
         for (token, outcome) in effects.reads.drain(..) {
-            if let ReadOutcome::At(index) = outcome {
-                self.readiness.confirmed(index, self.ticks);
-            }
-            let waiters = self.reads.take_decided(token);
-            match outcome {
-                ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
-                    let answers = waiters.into_iter().map(|it| (it, self.confirmed_read()));
-                    actions.answers.extend(answers);
-                }
-                ReadOutcome::At(index) => self.reads.wait_for(index, waiters),
-                ReadOutcome::Refused(leader) => {
-                    let answers = waiters.into_iter().map(|it| (it, Answer::NotReadable(leader)));
-                    actions.answers.extend(answers);
-                }
-            }
+            self.read_decided(token, outcome, actions);
         }
         self.effects = Some(effects);
         Ok(())
@@ -106,7 +92,7 @@ impl<W> Core<W> {
     }
 
     /// Stages the entries of one append for the next write.
-    fn stage(&mut self, append: Append, content: Content<'_>) -> Result<(), StoreError> {
+    fn stage(&mut self, append: Append, content: AppendContent<'_>) -> Result<(), StoreError> {
         let first = LogId { term: append.term, index: append.first };
         let now_us = self.now.mono_us;
         match append.source {
@@ -125,12 +111,12 @@ impl<W> Core<W> {
             }
             AppendSource::Config => {
                 // Raft also appends a configuration by itself, to complete a joint change.
-                let author = if let Content::Author(author) = content { author } else { "" };
+                let author = if let AppendContent::Author(author) = content { author } else { "" };
                 let config = self.config_payload(append.first, author);
                 self.log.stage_own(first, EntryKind::Config, &config, self.clock.stamp(now_us));
             }
             AppendSource::Proposed => {
-                let Content::Proposed(kind, payloads) = content else {
+                let AppendContent::Proposed(kind, payloads) = content else {
                     unreachable!("Raft appends a proposal in the step that receives it")
                 };
                 let time_ms = self.clock.stamp(now_us);
@@ -140,7 +126,7 @@ impl<W> Core<W> {
                 }
             }
             AppendSource::Received => {
-                let Content::Received(frames) = content else {
+                let AppendContent::Received(frames) = content else {
                     unreachable!("Raft appends a peer's entries in the step that receives them")
                 };
                 self.log.stage_frames(append.first, frames)?;
@@ -153,7 +139,7 @@ impl<W> Core<W> {
     }
 
     /// Raft does not care what a new leader's first entry contains. So it begins the next rules if
-    /// there are any, and otherwise names this process: see `replaced.rs`.
+    /// there are any, and otherwise names this process by its random seed: see `replaced.rs`.
     fn first_entry_of_term(&self) -> (EntryKind, Vec<u8>) {
         if let Some(rules) = self.next_rules() {
             return (EntryKind::Rules, self.rules_payload(rules));
@@ -227,6 +213,6 @@ impl<W> Core<W> {
             return Ok(());
         }
         telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
-        self.step_raft_with(Input::Receive(envelope), Content::Received(&frames), actions)
+        self.step_raft_with(Input::Receive(envelope), AppendContent::Received(&frames), actions)
     }
 }

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use super::Core;
+use crate::messages::{Actions, Answer};
+use raft::message::{Input, ReadOutcome};
 use raft::types::Index;
+use store::StoreError;
 
 #[derive(Debug)]
 pub(super) struct PendingReads<W> {
@@ -25,18 +29,18 @@ impl<W> PendingReads<W> {
     }
 
     /// Returns one token for all, or the first read would open a round that the others cannot join.
-    pub(super) fn submit(&mut self, waiters: Vec<W>) -> u64 {
+    fn submit(&mut self, waiters: Vec<W>) -> u64 {
         let token = self.next_token();
         self.unconfirmed.insert(token, waiters);
         token
     }
 
     /// Removes the reads with this token, which the protocol has decided.
-    pub(super) fn take_decided(&mut self, token: u64) -> Vec<W> {
+    fn take_decided(&mut self, token: u64) -> Vec<W> {
         self.unconfirmed.remove(&token).unwrap_or_default()
     }
 
-    pub(super) fn wait_for(&mut self, index: Index, waiters: Vec<W>) {
+    fn wait_for(&mut self, index: Index, waiters: Vec<W>) {
         self.confirmed.extend(waiters.into_iter().map(|waiter| (index, waiter)));
     }
 
@@ -50,7 +54,7 @@ impl<W> PendingReads<W> {
         unconfirmed.chain(self.confirmed.drain(..).map(|(_, waiter)| waiter))
     }
 
-    pub(super) fn forget(&mut self, is_abandoned: impl Fn(&W) -> bool) {
+    pub(super) fn drop_abandoned(&mut self, is_abandoned: impl Fn(&W) -> bool) {
         self.unconfirmed.retain(|_, waiters| !waiters.iter().all(&is_abandoned));
         self.confirmed.retain(|(_, waiter)| !is_abandoned(waiter));
     }
@@ -58,5 +62,47 @@ impl<W> PendingReads<W> {
     /// Reads with one token count once.
     pub(super) fn len(&self) -> usize {
         self.unconfirmed.len() + self.confirmed.len()
+    }
+}
+
+impl<W> Core<W> {
+    /// `input` is the kind of read, with its token.
+    pub(super) fn submit_reads(
+        &mut self,
+        waiters: Vec<W>,
+        actions: &mut Actions<W>,
+        input: impl Fn(u64) -> Input,
+    ) -> Result<(), StoreError> {
+        if self.unavailable().is_some() {
+            actions.answers.extend(waiters.into_iter().map(|it| (it, Answer::NotReadable(None))));
+            return Ok(());
+        }
+        self.note_requests(waiters.len());
+        let token = self.reads.submit(waiters);
+        self.step_raft(input(token), actions)
+    }
+
+    /// Answers the reads with this token, or lets them wait until their index is applied.
+    pub(super) fn read_decided(
+        &mut self,
+        token: u64,
+        outcome: ReadOutcome,
+        actions: &mut Actions<W>,
+    ) {
+        if let ReadOutcome::At(index) = outcome {
+            self.readiness.confirmed(index, self.ticks);
+        }
+        let waiters = self.reads.take_decided(token);
+        match outcome {
+            ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
+                let answers = waiters.into_iter().map(|it| (it, self.confirmed_read()));
+                actions.answers.extend(answers);
+            }
+            ReadOutcome::At(index) => self.reads.wait_for(index, waiters),
+            ReadOutcome::Refused(leader) => {
+                let answers = waiters.into_iter().map(|it| (it, Answer::NotReadable(leader)));
+                actions.answers.extend(answers);
+            }
+        }
     }
 }

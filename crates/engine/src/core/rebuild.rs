@@ -1,4 +1,4 @@
-//! The state of a database that is lost or corrupt, until it has been rebuilt.
+//! The state of a database that is lost or corrupt, until it has been rebuilt. `repair.rs` does the work.
 //!
 //! A corrupt database is first *condemned*, and then quarantined as soon as the disk has space for an
 //! empty one. A node whose log does not continue its database is *stateless*, and asks for a snapshot.

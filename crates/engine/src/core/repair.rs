@@ -109,16 +109,6 @@ impl<W> Core<W> {
         self.log.damaged_from(self.applied.next()).map(|(first, _)| first)
     }
 
-    /// Reports a change of this node's health to the protocol.
-    pub(super) fn report_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        let health = self.node_health();
-        if health == self.reported_health {
-            return Ok(());
-        }
-        self.reported_health = health;
-        self.step_raft(Input::NodeHealth(health), actions)
-    }
-
     /// Whether this node has lost its database, and its log is empty after a snapshot. As a
     /// leader it would have nothing to pass on, and no time from which to continue the clock.
     pub(super) fn has_no_data(&self) -> bool {
@@ -127,7 +117,7 @@ impl<W> Core<W> {
 
     /// Begins the repairs that are due, and requests missing data from the peers. Runs at every
     /// tick.
-    pub(super) fn check_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub(super) fn begin_due_repairs(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         // A single node cannot get its database from a peer, so it continues with what it has.
         if self.db.is_suspect() && !self.others().is_empty() {
             let why = bad_database("page", "a read detected corruption".into());
@@ -153,8 +143,8 @@ impl<W> Core<W> {
         // If no peer has the next entry any more, all of them have applied and truncated it, so a
         // snapshot contains it. `self.commit` stops before corrupt entries, so the commit index of
         // the protocol is used here.
-        let is_stuck = self.applied < self.raft.commit() && self.lacks_entries();
-        if is_stuck && self.frame_requests.is_hopeless(self.others().len()) {
+        let cannot_apply = self.applied < self.raft.commit() && self.lacks_entries();
+        if cannot_apply && self.frame_requests.is_hopeless(self.others().len()) {
             self.rebuild.set_stateless(true);
         }
         if let Some(leader) = self.raft.leader()
@@ -198,7 +188,7 @@ impl<W> Core<W> {
         if self.db.durable().index < self.applied {
             self.checkpoints.request();
         }
-        if self.raft.is_leader() && self.transfers.begin(to) {
+        if self.raft.is_leader() && self.snapshot_transfers.begin(to) {
             return self.send_snapshot(to, actions);
         }
         Ok(())

@@ -89,7 +89,7 @@ impl<W> Core<W> {
     /// Committed entries that the cluster has replaced, by the member that still has them.
     #[must_use]
     pub fn replaced(&self) -> Vec<Replaced> {
-        self.reports.open(self.raft.membership()).chain(self.own_replaced()).collect()
+        self.replaced_members.open(self.raft.membership()).chain(self.own_replaced()).collect()
     }
 
     pub(super) fn own_replaced(&self) -> Option<Replaced> {
@@ -183,11 +183,11 @@ impl<W> Core<W> {
     ) -> Result<(), StoreError> {
         let incarnation = self.raft.membership().incarnations.get(&node).copied();
         let report = (incarnation, Replaced { node, first, last });
-        if self.reports.0.insert(node, report) == Some(report) {
+        if self.replaced_members.0.insert(node, report) == Some(report) {
             return Ok(());
         }
         telemetry::log!(ERROR, %node, %first, %last, "a node has exited because the cluster has two histories; keep every node's directory");
-        self.save_marker(Marker::Replaced, self.reports.encode())
+        self.save_marker(Marker::Replaced, self.replaced_members.encode())
     }
 }
 

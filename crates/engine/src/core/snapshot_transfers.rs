@@ -83,14 +83,14 @@ impl<W> Core<W> {
         let pinned = if may_send { self.db.pin() } else { None };
         let pinned = pinned.filter(|pinned| pinned.state().rules <= knows);
         let Some(pinned) = pinned else {
-            self.transfers.end(to);
+            self.snapshot_transfers.end(to);
             return self.step_raft(Input::SnapshotSent { to, installed: None }, actions);
         };
         let state = pinned.state();
         let membership = self.raft.membership_at(state.applied.index).clone();
         let meta = SnapshotMeta { last: state.applied, membership };
-        self.transfers.begin(to);
-        self.transfers.ends_with(to, meta.last.index);
+        self.snapshot_transfers.begin(to);
+        self.snapshot_transfers.ends_with(to, meta.last.index);
         actions.snapshots.push(SnapshotTransfer { to, term: self.raft.term(), meta, pinned });
         Ok(())
     }
@@ -104,11 +104,11 @@ impl<W> Core<W> {
             let (_, progress) = raft.progress().find(|(other, _)| other == id)?;
             (progress.silent_ticks < timeout).then_some(progress.matched)
         };
-        self.transfers.catching_up.retain(|id, last| {
+        self.snapshot_transfers.catching_up.retain(|id, last| {
             // `matched` reaches `last` only once the peer has installed the snapshot.
             matched(id).is_some_and(|matched| matched < droppable.max(*last))
         });
-        let catching_up = self.transfers.catching_up.iter();
+        let catching_up = self.snapshot_transfers.catching_up.iter();
         let needed = catching_up.filter_map(|(id, last)| Some(matched(id)?.max(*last))).min()?;
         self.log_leaves_disk_space().then_some(needed)
     }
@@ -122,11 +122,11 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         if installed.is_some() {
-            self.transfers.refused.remove(&to);
+            self.snapshot_transfers.refused.remove(&to);
         } else {
             self.learners.snapshot_failed(to);
         }
-        self.transfers.end(to);
+        self.snapshot_transfers.end(to);
         self.step_raft(Input::SnapshotSent { to, installed }, actions)
     }
 
@@ -137,7 +137,7 @@ impl<W> Core<W> {
         to: NodeId,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        if self.raft.is_leader() && !self.transfers.refuse(to, self.ticks) {
+        if self.raft.is_leader() && !self.snapshot_transfers.refuse(to, self.ticks) {
             return Ok(());
         }
         self.snapshot_sent(to, None, actions)
@@ -145,7 +145,7 @@ impl<W> Core<W> {
 
     /// Reports the failed transfers whose backoff has ended. Runs at every tick.
     pub(super) fn end_pauses(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.transfers.refused.is_empty() {
+        if self.snapshot_transfers.refused.is_empty() {
             return Ok(());
         }
         let leads = self.raft.is_leader();
@@ -153,13 +153,13 @@ impl<W> Core<W> {
         let members = self.others();
         let is_over = |again_at: u64| !leads || ticks >= again_at;
         let mut over = Vec::new();
-        for (to, refused) in &mut self.transfers.refused {
+        for (to, refused) in &mut self.snapshot_transfers.refused {
             if refused.again_at.take_if(|again_at| is_over(*again_at)).is_some() {
                 over.push(*to);
             }
         }
         // Backoff state is dropped when leadership is lost or the peer is removed.
-        self.transfers.refused.retain(|to, _| leads && members.contains(to));
+        self.snapshot_transfers.refused.retain(|to, _| leads && members.contains(to));
         for to in over {
             self.snapshot_sent(to, None, actions)?;
         }

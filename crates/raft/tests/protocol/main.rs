@@ -7,6 +7,7 @@
 //! | `paper` | each claim of the Raft paper, on one node |
 //! | `questions` | what the driver asks the protocol, and its limits, on one node |
 //! | `delays` | elections and leadership while a sync or a vote is late, on one node |
+//! | `early_elections` | elections that do not wait for the timeout |
 //! | `scripts` | scenarios of a cluster, as readable transcripts in `scripts/` |
 //! | `random` | clusters under random faults, with the paper's invariants after each event |
 //!

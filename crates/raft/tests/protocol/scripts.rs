@@ -31,9 +31,14 @@ fn replay(script: &str) -> String {
     script.trim_end().split("\n\n").map(block).collect::<Vec<_>>().join("\n\n") + "\n"
 }
 
+/// `SCRIPT=a_020` replays only the scripts with that in their name.
 #[test]
 fn scripts_replay() {
-    for path in scripts() {
+    let wanted = env::var("SCRIPT").unwrap_or_default();
+    let mut selected = scripts();
+    selected.retain(|path| path.file_stem().unwrap().to_string_lossy().contains(&wanted));
+    assert!(!selected.is_empty(), "no script has `{wanted}` in its name");
+    for path in selected {
         let script = fs::read_to_string(&path).unwrap();
         let name = path.file_stem().unwrap().display();
         assert!(script.starts_with("# "), "{name}: begin with a comment that says what it shows");

@@ -47,17 +47,18 @@ impl IoFaultReport {
         self.rejected_writes += other.rejected_writes;
     }
 
-    pub(crate) fn assert_exercised(&self, seeds: u64) {
+    /// A full leader rejects a write only once no voter is left to try, which few seeds reach. So the
+    /// reports of `further` seeds are searched for that.
+    pub(crate) fn assert_exercised(&self, seeds: u64, mut further: impl Iterator<Item = Self>) {
         assert!(self.failed_writes > seeds / 2, "writes failed: {self:?}");
         assert!(self.failed_syncs > seeds / 4, "so did syncs: {self:?}");
         assert!(self.failed_name_changes > seeds / 20, "and changes of names: {self:?}");
         assert!(self.waiting_leaders > seeds, "leaders waited for space: {self:?}");
         assert!(self.waiting_elections > seeds, "and so did elections: {self:?}");
         assert!(self.used_reserves > seeds / 4, "reserves were released: {self:?}");
-        assert!(
-            self.delayed_writes > 0 && self.rejected_writes > 0,
-            "writes met a full leader: {self:?}"
-        );
+        assert!(self.delayed_writes > 0, "writes waited at a full leader: {self:?}");
+        let has_rejected = self.rejected_writes > 0 || further.any(|it| it.rejected_writes > 0);
+        assert!(has_rejected, "and were rejected there: {self:?}");
     }
 }
 

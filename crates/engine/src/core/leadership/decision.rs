@@ -5,8 +5,8 @@
 //!
 //! | cause | when | target | attempts |
 //! |---|---|---|---|
-//! | stalled log | a quorum of the others has completed the sync that the leader requested | a fit one of those, which can win without the leader | it resigns |
-//! | stalled link | the followers that get no entries prevent commits, and the others could elect a leader | a fit voter that can win without it | it resigns |
+//! | stalled log | a quorum of the others has completed the sync that the leader requested | a fit one of those, preferably one that can win without the leader | it resigns |
+//! | stalled link | the followers that get no entries prevent commits, and the others could elect a leader | a fit voter, preferably one that can win without it | it resigns |
 //! | displaced | its files have disappeared | any voter that responds, the readiest first | in turn, without end |
 //! | stopping | it shuts down | the same | each voter once |
 //! | stalled database | it cannot apply entries | a fit voter that has applied more | in turn, without end |

@@ -2,7 +2,9 @@
 //! from that grade.
 
 use crate::core::Core;
-use raft::message::NodeHealth;
+use crate::messages::Actions;
+use raft::message::{Input, NodeHealth};
+use store::StoreError;
 use wire::Resource;
 
 /// From the worst to the best.
@@ -11,7 +13,7 @@ enum Fitness {
     /// It steps down, and does not campaign.
     Unable,
     /// It has lost its database. It leads only if no other node can, and only to pass its log on.
-    Stateless,
+    Rebuilding,
     /// It campaigns only if no other node wins.
     LastResort,
     /// It campaigns, but a leader chooses it only if that must go and has no better target.
@@ -31,8 +33,8 @@ impl<W> Core<W> {
         {
             Fitness::Unable
         } else if self.is_rebuilding() {
-            Fitness::Stateless
-        } else if self.is_stuck() || self.leadership.is_stopping {
+            Fitness::Rebuilding
+        } else if self.has_hung_checkpoint() || self.leadership.is_stopping {
             Fitness::LastResort
         } else if self.awaits_checkpoint()
             || self.stalled_on() == Some(Resource::Log)
@@ -45,12 +47,25 @@ impl<W> Core<W> {
         }
     }
 
-    pub(in crate::core) fn node_health(&self) -> NodeHealth {
+    /// Reports a change of this node's health to the protocol.
+    pub(in crate::core) fn report_health(
+        &mut self,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        let health = self.node_health();
+        if health == self.reported_health {
+            return Ok(());
+        }
+        self.reported_health = health;
+        self.step_raft(Input::NodeHealth(health), actions)
+    }
+
+    fn node_health(&self) -> NodeHealth {
         let fitness = self.fitness();
         NodeHealth {
             damaged: self.damaged_ahead(),
             unfit_to_lead: fitness == Fitness::Unable,
-            lacks_state: fitness == Fitness::Stateless,
+            lacks_state: fitness == Fitness::Rebuilding,
             is_stuck: fitness == Fitness::LastResort,
         }
     }

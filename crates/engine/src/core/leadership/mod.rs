@@ -1,7 +1,8 @@
 //! Handovers: when a leader gives up its leadership, and which voter it chooses as the next leader.
 //!
 //! Other parts of the core only state a cause, such as a full disk. Raft itself hands over after the
-//! leader's removal or the loss of its database, and then prefers the voters that report as fit.
+//! leader's removal (`leave` in its `change.rs`) or the loss of its database (`pass_log_on` in its
+//! `transfer.rs`), and then prefers the voters that report as fit.
 //!
 //! | file | answers |
 //! |---|---|
@@ -54,7 +55,7 @@ impl Leadership {
 
 impl<W> Core<W> {
     /// Hands over leadership, now and whenever this node is elected, because it is shutting down.
-    pub(super) fn step_down(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub(super) fn begin_stopping(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.leadership.is_stopping = true;
         self.report_health(actions)?;
         self.judge_leadership(actions)
@@ -67,7 +68,7 @@ impl<W> Core<W> {
                 || self.leadership.is_stopping
                 || self.is_displaced()
                 || self.is_disk_full()
-                || self.is_stuck())
+                || self.has_hung_checkpoint())
     }
 
     /// Whether this leader should go, but no voter has taken over. Writes then stop waiting for one.
@@ -86,7 +87,7 @@ impl<W> Core<W> {
             is_transferring: self.raft.transferring_to().is_some(),
             is_displaced: self.is_displaced(),
             is_stopping: self.leadership.is_stopping,
-            is_stuck: self.is_stuck(),
+            is_stuck: self.has_hung_checkpoint(),
             is_full: self.is_disk_full(),
             may_yield_to_faster: self.may_yield_to_faster(),
             followers: self.observed_followers(),

@@ -1,6 +1,6 @@
 //! What a node remembers of past handovers, and passes on in its reports.
 
-use super::budget::Budget;
+use super::cooldown::Cooldown;
 use super::time::TickingTime;
 use crate::core::leadership::Cause;
 use raft::types::{NodeId, Term};
@@ -11,7 +11,7 @@ const BAD_LINKS_US: u64 = 600_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct PastHandovers {
-    budget: Budget,
+    cooldown: Cooldown,
     /// Until this ticking time, the node reports that its entries did not arrive when it led.
     bad_links_until_us: u64,
     /// A term, and the leader that an operator has chosen for it. That leader stays even if it is slow.
@@ -34,8 +34,8 @@ impl PastHandovers {
                 self.bad_links_until_us = time.now_us() + BAD_LINKS_US;
             }
             Cause::Stalled(Resource::Log) | Cause::Slow => {
-                if self.budget.allows_handover(mono_us) {
-                    self.budget.spend(term, mono_us);
+                if self.cooldown.allows_handover(mono_us) {
+                    self.cooldown.spend(term, mono_us);
                 }
             }
             Cause::Stopping
@@ -48,7 +48,7 @@ impl PastHandovers {
     /// Adopts what a peer has reported in the term of this leader.
     pub(super) fn merge(&mut self, report: &Report, term: Term, leader: NodeId, mono_us: u64) {
         if let Some(handover) = report.handover {
-            self.budget.merge(handover, mono_us);
+            self.cooldown.merge(handover, mono_us);
         }
         if report.is_leader_chosen {
             self.chosen = Some((term, leader));
@@ -56,11 +56,11 @@ impl PastHandovers {
     }
 
     pub(super) fn allows_voluntary(&self, mono_us: u64) -> bool {
-        self.budget.allows_handover(mono_us)
+        self.cooldown.allows_handover(mono_us)
     }
 
     pub(super) fn newest_voluntary(&self, mono_us: u64) -> Option<Handover> {
-        self.budget.newest(mono_us)
+        self.cooldown.newest(mono_us)
     }
 
     pub(super) fn is_chosen(&self, term: Term, leader: NodeId) -> bool {

@@ -12,16 +12,16 @@
 //! | `own` | what does this node wait for? |
 //! | `pace` | how soon would it commit as the leader? |
 //! | `followers` | what has the leader observed? |
-//! | `leader` | what does the leader ask of this follower? |
-//! | `handovers`, `budget` | may it hand over voluntarily? |
+//! | `leader_reports` | what does the leader ask of this follower? |
+//! | `handovers`, `cooldown` | may it hand over voluntarily? |
 //! | `time` | how long has a wait lasted? |
 //!
 //! `leadership` decides what follows from these observations.
 
-mod budget;
+mod cooldown;
 mod followers;
 mod handovers;
-mod leader;
+mod leader_reports;
 mod own;
 mod pace;
 mod reports;
@@ -38,7 +38,7 @@ use super::leadership::{self, Cause};
 use crate::messages::Actions;
 use followers::{Followers, LeaderWork};
 use handovers::PastHandovers;
-use leader::LeaderReports;
+use leader_reports::LeaderReports;
 use own::OwnWork;
 use pace::{Delay, Pace, SECOND_US};
 use raft::types::{Index, NodeId};
@@ -110,7 +110,7 @@ impl<W> Core<W> {
             has_unapplied: self.raft.last().index > self.applied,
             is_log_busy: self.is_log_busy(),
             awaits_checkpoint: (self.applied < self.commit && self.is_ahead_of_the_disk())
-                || (self.arrived.is_some() && self.checkpoints.is_running()),
+                || (self.arrived_snapshot.is_some() && self.checkpoints.is_running()),
             checkpoint_steps: self.db.checkpoint_steps(),
             // Repairs of corrupt data have their own rules.
             awaits_entries: self.is_behind_leader()
@@ -202,12 +202,12 @@ impl<W> Core<W> {
     }
 
     /// Whether a checkpoint without progress keeps this node from applying entries.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(super) fn has_hung_checkpoint(&self) -> bool {
         let time = self.monitor.time;
         self.monitor.own.checkpoint_wait_us(time) >= time.stall_limit_us()
     }
 
-    /// Like [`Self::is_stuck`], but sooner. If all databases hang, the node that got furthest must
+    /// Like [`Self::has_hung_checkpoint`], but sooner. If all databases hang, the node that got furthest must
     /// not seem to work.
     pub(super) fn awaits_checkpoint(&self) -> bool {
         let time = self.monitor.time;

@@ -207,7 +207,7 @@ impl Handle {
             settings.refresh();
         }
         let limit = if is_stopped { 0 } else { settings.quota() };
-        if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
+        if actual >= limit { Err(WriteError::QuotaExceeded { limit, actual }) } else { Ok(()) }
     }
 
     /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits

@@ -17,14 +17,14 @@ const QUIET_US: u64 = 60 * MINUTE_US;
 
 /// The newest handover, and the local time at which it had its `age_us`.
 #[derive(Debug, Default)]
-pub(super) struct Budget(Option<(Handover, u64)>);
+pub(super) struct Cooldown(Option<(Handover, u64)>);
 
 fn interval_us(handover: Handover) -> u64 {
     let doublings = handover.count.saturating_sub(1).min(16);
     (INTERVAL_MIN_US << doublings).min(INTERVAL_MAX_US)
 }
 
-impl Budget {
+impl Cooldown {
     pub(super) fn newest(&self, now_us: u64) -> Option<Handover> {
         let (handover, at_us) = self.0?;
         let age_us = handover.age_us.saturating_add(now_us.saturating_sub(at_us));
@@ -55,17 +55,17 @@ mod tests {
     use super::*;
 
     /// The minutes at which a cluster hands over if it wants to in all of `minutes`. Each leader
-    /// learns the budget from its predecessor, and has its own clock.
+    /// learns the cooldown from its predecessor, and has its own clock.
     fn handovers(minutes: impl Iterator<Item = u64>) -> Vec<u64> {
-        let (mut budget, mut done) = (Budget::default(), Vec::new());
+        let (mut cooldown, mut done) = (Cooldown::default(), Vec::new());
         for minute in minutes {
             let term = done.len() as u64;
             let now_us = (minute + 1000 * term) * MINUTE_US;
-            if budget.allows_handover(now_us) {
-                budget.spend(Term(term), now_us);
-                let reported = budget.newest(now_us).unwrap();
-                budget = Budget::default();
-                budget.merge(reported, now_us + 1000 * MINUTE_US);
+            if cooldown.allows_handover(now_us) {
+                cooldown.spend(Term(term), now_us);
+                let reported = cooldown.newest(now_us).unwrap();
+                cooldown = Cooldown::default();
+                cooldown.merge(reported, now_us + 1000 * MINUTE_US);
                 done.push(minute);
             }
         }
@@ -81,11 +81,11 @@ mod tests {
 
     #[test]
     fn an_older_report_changes_nothing() {
-        let mut budget = Budget::default();
-        budget.spend(Term(5), 0);
+        let mut cooldown = Cooldown::default();
+        cooldown.spend(Term(5), 0);
         for term in [4, 5] {
-            budget.merge(Handover { term: Term(term), count: 1, age_us: QUIET_US }, 0);
-            assert!(!budget.allows_handover(0));
+            cooldown.merge(Handover { term: Term(term), count: 1, age_us: QUIET_US }, 0);
+            assert!(!cooldown.allows_handover(0));
         }
     }
 }
