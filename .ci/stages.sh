@@ -9,7 +9,7 @@
 #
 #   main     the default
 #   spare    at the lowest priority, on the CPU time that the other lanes leave. Its stages start no server
-#   compile  like spare, for stages that use cargo's release directory. Cargo locks that during a build
+#   compile  like spare, but ahead of it, for stages that use cargo's release directory. Cargo locks that during a build
 #   side     for stages that mostly wait. They start their servers through `isolated`, so that no ports collide
 #   alone    waits until the other lanes have finished
 set -euo pipefail
@@ -128,7 +128,10 @@ start_lane() {
     set -m
     (
         set +m
-        [[ $1 != @(spare|compile) ]] || renice -n 19 -p "$BASHPID" >/dev/null
+        case $1 in
+        spare) renice -n 19 -p "$BASHPID" >/dev/null ;;
+        compile) renice -n 14 -p "$BASHPID" >/dev/null ;;
+        esac
         for name in "${stages[@]}"; do
             [ "${lanes[$name]}" = "$1" ] || continue
             echo "$name" >"$work/$1.lane"
@@ -256,6 +259,11 @@ need_clients() {
     need npm
     need_venv
     clients=$work/clients
+    install_clients
+}
+
+install_clients() (
+    lock clients
     [ ! -d "$clients" ] || return 0
     local source=$root/clients/typescript
     [ "$source/node_modules/.package-lock.json" -nt "$source/package-lock.json" ] ||
@@ -268,7 +276,7 @@ need_clients() {
     npm_download install --prefix "$clients" "$clients"/*.tgz
     cp -r "$source/node_modules/zod" "$clients/node_modules"
     copy_client_tests "$root" "$clients"
-}
+)
 
 # copy_client_tests CHECKOUT DIRECTORY: also compiles them. The directory must be $clients or below it.
 copy_client_tests() (
@@ -299,8 +307,8 @@ run_client_tests() (
             NAME=$name perl -pi -e 's/\w+(?=\("\Q$ENV{NAME}\E",)/(() => {})/' ./*.test.js
         fi
     done
-    with_clients node --test --test-reporter=spec ./*.test.js
-    with_clients pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
+    with_clients isolated node --test --test-reporter=spec ./*.test.js
+    with_clients isolated pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
 )
 
 # What the tests in tests/processes run beside mmapd.
