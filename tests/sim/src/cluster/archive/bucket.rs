@@ -291,6 +291,9 @@ impl Bucket for SimBucket {
         let is_partial = self.task.fails(30);
         let names = names.iter().filter(|_| !is_partial || self.task.below(2) == 0);
         let names: Vec<_> = names.cloned().collect();
+        if names.iter().any(|name| name.starts_with("full/")) {
+            self.task.with(|sim| sim.count("requests to delete full backups")).await;
+        }
         let times = if self.process.plan.late_deletions { 2 } else { FAILS_ONCE_IN };
         let deleted = self.request_late_once_in(times, move |sim, route| {
             if sim.chaos && sim.now < sim.archive.locked_until_us {

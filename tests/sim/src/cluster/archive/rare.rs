@@ -63,14 +63,36 @@ fn with_transfers(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
     plan
 }
 
-/// No object is lost, so the oracle rejects every loss event.
+/// While a leader's deletion is under way, a node with a slower clock takes over. No object is lost, so
+/// the oracle rejects every loss event.
 #[test]
 fn pruned_backups_are_not_reported_as_lost() {
-    first_seed_with("deletions under a successor with a slow clock", |seed| {
-        Sim::new(with_transfers(seed, |it| {
-            (it.late_deletions, it.timing.retention) = (true, 1_000)
-        }))
+    first_seeds_with(5, "deletions under a successor with a slow clock", |seed| {
+        let mut sim = with_stable_leader(seed, 2, |it| {
+            (it.late_deletions, it.timing.retention) = (true, 1_000);
+        });
+        sim.spawn(None, async |task| {
+            let deletions =
+                |sim: &mut Sim| sim.report.archive.count("requests to delete full backups");
+            while task.is_chaos() {
+                let before = task.with(deletions).await;
+                await_state(&task, move |sim| deletions(sim) > before).await;
+                if let Some(leader) = task.with(slow_down_followers_clocks).await {
+                    task.ask(leader, |waiter| Event::HandOver(None, waiter)).await;
+                }
+            }
+        });
+        sim
     });
+}
+
+/// Sets all clocks a minute behind the leader's, and returns the leader.
+fn slow_down_followers_clocks(sim: &mut Sim) -> Option<usize> {
+    let leader = sim.leader()?;
+    for node in (0..sim.nodes.len()).filter(|node| *node != leader) {
+        sim.nodes[node].skew_ms = sim.nodes[leader].skew_ms - 60_000;
+    }
+    Some(leader)
 }
 
 /// The log is dropped during an outage. The leader resumes its uploads, and steps down before it
