@@ -214,7 +214,7 @@ impl Lab {
         Self::start_founders(founders, &files, &rules, tune)
     }
 
-    /// Not generic, because a copy for each test's closures would double the time to compile the tests.
+    /// Not generic, so that it is compiled once, and not for each test's closures.
     fn start_founders(
         founders: u64,
         files: &dyn Fn(u64) -> Files,

@@ -19,5 +19,6 @@ impl<W> Core<W> {
             "the snapshot is kept until installed"
         );
         self.proposals.assert_invariants(self.applied);
+        self.reads.assert_invariants();
     }
 }

@@ -63,6 +63,11 @@ impl<W> PendingReads<W> {
     pub(super) fn len(&self) -> usize {
         self.unconfirmed.len() + self.confirmed.len()
     }
+
+    pub(super) fn assert_invariants(&self) {
+        let is_issued = |token: &u64| *token <= self.last_token;
+        assert!(self.unconfirmed.keys().all(is_issued), "read tokens are unique");
+    }
 }
 
 impl<W> Core<W> {

@@ -57,7 +57,7 @@ impl<W> Core<W> {
 
     /// Whether copies of entries can be appended to the log now.
     pub(super) fn may_repair_log(&self) -> bool {
-        !self.syncing && !self.log.has_staged() && self.may_try(Work::Repair)
+        !self.is_log_busy() && self.may_try(Work::Repair)
     }
 
     /// Repairs the log with the frames that a peer has sent.
