@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `layout`, `inventory` | the names of objects, and what a listing of them can restore |
 //! | `lineage` | which of several clusters' archives a restore takes |
-//! | `witness` | whether the archives show that a recovery would leave, or has left, two clusters |
+//! | `second_cluster` | whether the archives show that a recovery would leave, or has left, two clusters |
 //! | `record`, `predecessor_urls` | what the cluster stores about its archive, and about those of its predecessors |
 //! | `target`, `writers`, `schedule`, `retention` | pure decisions: where to write, whether another cluster writes there, what is due, what has expired |
 //! | `leader`, `follower`, `log` | the order of the requests that carry out those decisions |
@@ -29,9 +29,9 @@ mod predecessor_urls;
 mod record;
 mod retention;
 mod schedule;
+pub mod second_cluster;
 mod status;
 mod target;
-pub mod witness;
 mod writers;
 
 pub use fault::Fault;

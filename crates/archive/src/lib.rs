@@ -40,7 +40,7 @@ mod restore;
 mod safeguards;
 mod source;
 
-pub use archive_engine::witness::ReportedClusters;
+pub use archive_engine::second_cluster::ReportedClusters;
 pub use archive_engine::{Fault, Record, layout};
 pub use automatic::{draft_successor, prepare_bootstrap};
 pub use change_reader::Visitor;

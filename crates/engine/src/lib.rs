@@ -26,6 +26,7 @@ pub mod recovery_source;
 mod renewals;
 mod retries;
 mod space;
+pub mod witness;
 mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
@@ -33,6 +34,7 @@ pub use self::core::duplicate::refuse_duplicate;
 pub use self::core::page_job::{PageJob, PagesFor};
 pub use self::core::progress::{Arrivals, Bottleneck, SlowLeader, Stalled, stall_limit_us};
 pub use self::core::sweep::HistoryLimits;
+pub use self::core::witness::WitnessStatus;
 pub use self::core::{Core, CoreOptions, StepTimer, WAYS_TO_UPGRADE, peak_dirty_bytes};
 pub use accounts::AccountsMirror;
 pub use api::findings::Alarm;

@@ -53,6 +53,8 @@ pub enum MemberChange {
     Retain { ids: Vec<NodeId> },
     /// Makes a node with automatic membership a learner, if [`Applicant::judge`] allows it.
     Admit(Box<Applicant>),
+    /// Adds a witness with this random ID, unless there is one, or removes the witness.
+    SetWitness(Option<u64>),
 }
 
 /// Why the membership was not changed.
@@ -132,7 +134,8 @@ impl MemberChange {
             | Self::Add { .. }
             | Self::Remove { .. }
             | Self::Retain { .. }
-            | Self::Admit(_) => Vec::new(),
+            | Self::Admit(_)
+            | Self::SetWitness(_) => Vec::new(),
         }
     }
 
@@ -200,6 +203,7 @@ impl MemberChange {
                 forget(&mut target, NodeId(*id));
                 add(&mut target, NodeId(*id), url, Some(*incarnation), *promote)?;
             }
+            Self::SetWitness(id) => target.witness = id.map(|id| current.witness.unwrap_or(id)),
         }
         unique_addresses(&target)?;
         Ok(target)

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 use super::core::page_job::{PageJob, PagesFor};
 use super::membership::{MemberChange, MembershipError, TransferError};
+use crate::witness;
 use crate::write::{WriteError, WriteResult};
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
@@ -62,8 +63,10 @@ pub enum Event<W> {
     PagesRead(PagesFor),
     /// The transport lost messages to this peer.
     Unreachable(NodeId),
-    /// This peer led, and its address refuses connections now.
-    LeaderGone(NodeId),
+    /// This peer's address refuses connections now. That matters if it led, or is one of two voting nodes.
+    PeerGone(NodeId),
+    /// A job for the witness is done.
+    Witness(Box<witness::Done>),
     /// A snapshot was received. It is verified and lies in a file beside the database.
     SnapshotArrived(Arrived<W>),
     /// The transfer of a snapshot to this peer has ended. If the peer installed it, the second
@@ -195,6 +198,8 @@ pub struct Actions<W> {
     /// A job to run. Each finding comes back as [`Event::Damaged`], and its end as
     /// [`Event::Scrubbed`].
     pub scrub: Option<Scrub>,
+    /// A job to run, beside any earlier one. Its result comes back as [`Event::Witness`].
+    pub witness: Option<witness::Job>,
     /// Jobs to run concurrently. The end of each comes back as [`Event::PagesRead`].
     pub page_jobs: VecDeque<PageJob>,
     pub garbage: Vec<Garbage>,
@@ -255,6 +260,7 @@ impl<W> Default for Actions<W> {
             spare: None,
             defrag: None,
             scrub: None,
+            witness: None,
             page_jobs: VecDeque::new(),
             garbage: Vec::new(),
             answers: Vec::new(),

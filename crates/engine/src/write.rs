@@ -61,7 +61,7 @@ impl WriteError {
     pub const LEADER_CHANGED: Self = Self::Unknown("leadership changed while it was replicated");
 }
 
-/// Why a node rejects all client requests, even if its cluster is healthy.
+/// Why a node rejects client requests, even if its cluster is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     #[error(
@@ -87,6 +87,9 @@ pub enum Unavailable {
          before you stop it"
     )]
     FilesDisplaced,
+    /// Only for writes, on a leader whose upload to the witness has waited for seconds.
+    #[error("the other node is down, and the witness stores no writes; run `mmapctl health`")]
+    WitnessFailing,
     /// The cluster's successor has responded at a member's address.
     #[error("a recovery has replaced this node's cluster; its /readyz says what to do")]
     Superseded,

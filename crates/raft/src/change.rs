@@ -14,7 +14,7 @@
 //!
 //! Two voters are less available than one, because the cluster stops if either fails. A
 //! single-voter cluster therefore postpones promoting a second member until it can promote a third
-//! as well.
+//! as well. With a witness the second member is promoted alone, and no third one: see `witness`.
 //!
 //! A leader that removes itself keeps leading until the change is committed, without counting
 //! itself (4.2.2). Then it asks the most suitable voter to campaign. A removed node gets the commit
@@ -37,6 +37,8 @@ pub enum WaitsFor {
     Log,
     /// A single-voter cluster postpones promotion until a third member joins.
     ThirdMember,
+    /// Two nodes and their witness are all the voters that the cluster can have.
+    Vacancy,
 }
 
 /// A removed node that the leader informs of its removal.
@@ -64,6 +66,7 @@ impl Raft {
         if current == target {
             return Err(ChangeRefusal::Unchanged);
         }
+        self.check_witness_change(target)?;
         for id in target.voters.iter().filter(|id| !current.voters.contains(id)) {
             if !self.is_caught_up(*id) {
                 return Err(ChangeRefusal::Behind(*id));
@@ -72,6 +75,7 @@ impl Raft {
         let answering = target.voters.iter().filter(|id| self.is_heard(**id)).count();
         let (needed, voters) = (target.voters.len() / 2 + 1, target.voters.len());
         if answering < needed
+            && !self.hears_witness()
             && let Some(&unreachable) = target.voters.iter().find(|id| !self.is_heard(**id))
         {
             return Err(ChangeRefusal::NoQuorum { answering, voters, unreachable });
@@ -117,7 +121,10 @@ impl Raft {
         if !current.promote.contains(&id) {
             return None;
         }
-        let lacks_third = current.voters.len() == 1 && current.promote.len() == 1;
+        if promotions_at_once(current) == 0 {
+            return Some(WaitsFor::Vacancy);
+        }
+        let lacks_third = current.promote.len() < promotions_at_once(current);
         if let Role::Leader(leader) = &self.role {
             let lacks_evidence = !lacks_third && !self.stores_entries(id, leader.promotion_ticks);
             if !self.is_caught_up(id) || lacks_evidence {
@@ -137,6 +144,9 @@ impl Raft {
         let before = self.members.current().clone();
         let index = self.last().index.next();
         self.members.append(index, config);
+        if before.witness != self.members.current().witness {
+            self.note_new_witness(index);
+        }
         self.follow_members(&before, index);
         self.append_own(index, AppendSource::Config, out);
         LogId { term: self.hard.term, index }
@@ -224,10 +234,10 @@ impl Raft {
     /// The configuration in which the next learners vote, if enough of them have caught up.
     fn next_promotion(&self, waited: u32) -> Option<Membership> {
         let current = self.members.current();
-        let together = if current.voters.len() == 1 { 2 } else { 1 };
+        let together = promotions_at_once(current);
         let ready = current.promote.iter().copied().filter(|id| self.is_caught_up(*id));
         let mut next: Vec<NodeId> = ready.collect();
-        if next.len() < together {
+        if together == 0 || next.len() < together {
             return None;
         }
         // A learner with a hung disk must not keep the others waiting.
@@ -239,6 +249,15 @@ impl Raft {
         target.voters.extend(next);
         target.voters.sort_unstable();
         Some(target)
+    }
+}
+
+/// How many learners the next promotion needs, or 0 if no voter can be added.
+fn promotions_at_once(current: &Membership) -> usize {
+    match (current.voters.len(), current.witness) {
+        (1, None) => 2,
+        (1, Some(_)) | (_, None) => 1,
+        (_, Some(_)) => 0,
     }
 }
 

@@ -87,13 +87,16 @@ impl Raft {
     /// Is this node the only voter? Then it need not wait for others.
     pub(super) fn is_alone(&self) -> bool {
         let config = self.members.current();
-        config.voters == [self.config.id] && config.outgoing.is_empty()
+        config.voters == [self.config.id] && config.outgoing.is_empty() && config.witness.is_none()
     }
 
     /// Begins an election, because the election timeout has passed or the driver wants it.
     pub(super) fn campaign(&mut self, out: &mut Effects) {
         if self.is_leader() || (self.grants_lease() && !self.is_alone()) {
             return;
+        }
+        if self.awaits_witness() {
+            return; // another term would void the vote that is being stored
         }
         if self.is_promotable() {
             self.become_pre_candidate(out);
@@ -203,6 +206,13 @@ impl Raft {
     /// Becomes a candidate of a new term, and votes for itself (Raft 5.2). When term and vote are
     /// durable, the requests are sent and the node's own vote counts.
     fn become_candidate(&mut self, transfer: bool, out: &mut Effects) {
+        self.enter_next_term(out);
+        let message = Message::Vote { last: self.last(), transfer };
+        self.ask_voters(self.hard.term, &message);
+    }
+
+    /// Becomes a candidate that has not asked for any vote yet.
+    pub(super) fn enter_next_term(&mut self, out: &mut Effects) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.refuse_read_requests(None, out);
         self.hard = HardState { term: self.hard.term.next(), vote: Some(self.config.id) };
@@ -211,8 +221,6 @@ impl Raft {
         self.pre_votes = 0;
         self.campaign_ticks = 0;
         self.restart_timer();
-        let message = Message::Vote { last: self.last(), transfer };
-        self.ask_voters(self.hard.term, &message);
     }
 
     /// Becomes a follower in `term`. If the term is the same, the vote stays (Raft 5.2): a node
@@ -342,7 +350,7 @@ impl Raft {
 
     fn tally_pre_votes(&mut self, out: &mut Effects) {
         let Role::PreCandidate { ballots, .. } = &self.role else { return };
-        match self.quorum().tally(|id| ballots.get(&id).copied()) {
+        match self.quorum().tally(false, |id| ballots.get(&id).copied()) {
             Tally::Won => self.become_candidate(false, out),
             Tally::Lost => self.become_follower(self.hard.term, None, out),
             Tally::Open => {}
@@ -390,9 +398,11 @@ impl Raft {
             return;
         };
         let is_candidate = matches!(self.role, Role::Candidate { .. });
-        match self.quorum().tally(|id| ballots.get(&id).copied()) {
-            Tally::Won => self.become_leader(out),
-            Tally::Lost if is_candidate => self.become_follower(self.hard.term, None, out),
+        match self.quorum().tally(false, |id| ballots.get(&id).copied()) {
+            Tally::Won => self.become_leader(None, out),
+            Tally::Lost if is_candidate && !self.awaits_witness() => {
+                self.become_follower(self.hard.term, None, out)
+            }
             Tally::Lost | Tally::Open => {}
         }
     }

@@ -13,7 +13,7 @@
 
 use super::message::{AppendSource, ChangeRefusal, Effects};
 use super::types::{Membership, NodeId};
-use super::{Raft, Role};
+use super::{Raft, Role, Standing};
 
 impl Raft {
     /// Whether member `id` has stored an entry of this term for a request that is `waited` ticks old.
@@ -50,7 +50,10 @@ impl Raft {
         let lacks_evidence = |id: &&NodeId| !self.stores_entries(**id, waited);
         let new_voters = config.voters.iter().filter(|id| !current.voters.contains(id));
         let mut awaited: Vec<NodeId> = new_voters.filter(lacks_evidence).copied().collect();
-        for voters in [&config.voters, &config.outgoing] {
+        // A solo leader commits without its partner.
+        let own = vec![self.config.id];
+        let counted = if self.standing() == Some(Standing::Solo) { &own } else { &config.voters };
+        for voters in [counted, &config.outgoing] {
             if 2 * voters.iter().filter(lacks_evidence).count() >= voters.len() {
                 awaited.extend(voters.iter().filter(lacks_evidence));
             }

@@ -65,6 +65,12 @@ impl Lease {
         }
     }
 
+    /// Ends the lease until a later round is confirmed.
+    pub(super) fn forget_rounds(&mut self) {
+        self.sent.clear();
+        self.since = None;
+    }
+
     /// Revokes the lease permanently, because leadership is being transferred.
     pub(super) fn end(&mut self) {
         self.ended = true;
@@ -109,7 +115,8 @@ impl Raft {
     }
 
     /// Has this voter promised a leader not to vote for another one?
-    pub(super) fn grants_lease(&self) -> bool {
+    #[must_use]
+    pub fn grants_lease(&self) -> bool {
         self.config.lease.is_some() && self.lease_ticks < self.config.election_ticks
     }
 }

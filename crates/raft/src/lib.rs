@@ -41,6 +41,7 @@
 //! | `replication`, [`progress`] | which node has which entry, and what is committed? |
 //! | [`quorum`], `members` | which nodes decide? |
 //! | `change`, `evidence` | how are members added and removed, and which of them count for that? |
+//! | `witness` | which voters does a leader count if one of them is only storage? |
 //! | `reads`, `lease` | may the node answer this read? |
 //! | `transfer`, `snapshot` | how does leadership, or a whole state, move to another node? |
 //!
@@ -94,7 +95,7 @@
 //! * Heartbeats are separate messages and never wait behind appends. A new commit index that no
 //!   append carries is sent at the next tick.
 //!
-//! Witnesses and quiescence are left out.
+//! Quiescence is left out.
 
 mod change;
 pub use change::WaitsFor;
@@ -114,6 +115,8 @@ mod snapshot;
 pub mod terms;
 mod transfer;
 pub mod types;
+mod witness;
+pub use witness::{Standing, WitnessInput};
 
 use std::collections::BTreeMap;
 
@@ -169,6 +172,8 @@ pub struct Raft {
     timer_pause: election::TimerPause,
     /// This node has resigned, and no node has led since.
     has_resigned: bool,
+    /// The last term in which this node has asked the witness for its vote.
+    witness_term: Option<Term>,
     /// See [`Raft::leave_stalls_to_driver`].
     driver_judges_stalls: bool,
     /// Ticks since a leader was heard, or since the start. Leases depend on it: see `lease`.
@@ -260,6 +265,7 @@ impl Raft {
             pre_votes: 0,
             timer_pause: election::TimerPause::default(),
             has_resigned: false,
+            witness_term: None,
             driver_judges_stalls: false,
             campaign_ticks: 0,
             lease_ticks: 0,
@@ -323,6 +329,7 @@ impl Raft {
             Input::Resign { to } => self.resign(to, out),
             Input::LeaderGone { peer } => self.leader_gone(peer),
             Input::Campaign => self.campaign(out),
+            Input::Witness(input) => self.hear_witness(input, out),
             Input::NodeHealth(health) => self.set_health(health, out),
         }
         self.finish(out);

@@ -1,6 +1,7 @@
 //! The interface of the protocol: messages between nodes, inputs of a node, and their effects.
 
 use super::types::{HardState, Index, LogId, Membership, NodeId, Term};
+use super::witness::WitnessInput;
 
 /// A message with its sender, receiver and the sender's term.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,7 +174,7 @@ pub enum Input {
     },
     /// The time, on a monotonic clock that keeps running while the process or the machine sleeps.
     /// The driver takes the time after an input has arrived, and reports it before that input. Only
-    /// leases need it.
+    /// leases and solo leaders need it.
     Clock {
         /// In the unit of [`super::config::Config::lease`].
         now: u64,
@@ -252,6 +253,8 @@ pub enum Input {
     },
     /// Campaign now, as if the election timeout had passed.
     Campaign,
+    /// Only for a cluster with [`Membership::witness`].
+    Witness(WitnessInput),
     /// The data of this node was damaged or repaired.
     NodeHealth(NodeHealth),
 }

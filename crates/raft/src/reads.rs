@@ -22,6 +22,7 @@
 
 use super::message::{Effects, Message, ReadOutcome};
 use super::types::{Index, NodeId};
+use super::witness::Reliance;
 use super::{Raft, Role};
 
 /// The receiver of a read index: a client of this node, or another node.
@@ -155,7 +156,10 @@ impl Raft {
     pub(super) fn open_heartbeat_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.rounds.seq += 1;
-        leader.lease.opened(leader.rounds.seq, self.clock);
+        // No round is confirmed while the leader pairs, however long that takes.
+        if !matches!(leader.reliance, Reliance::Pairing { .. }) {
+            leader.lease.opened(leader.rounds.seq, self.clock);
+        }
     }
 
     /// Completes the round's reads if a quorum has confirmed it.
@@ -166,7 +170,9 @@ impl Raft {
             return;
         }
         let echoed = |id| leader.progress.get(&id).map_or(0, |pr| pr.read_seq);
-        let reached = self.quorum().reached(|id| if id == own { newest } else { echoed(id) });
+        let by_witness = |_, is_heard| if is_heard { newest } else { 0 };
+        let by_node = |id| if id == own { newest } else { echoed(id) };
+        let reached = self.reached_by_quorum(leader, by_witness, by_node);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.lease.echoed(reached);
         let Some((seq, index)) = leader.rounds.open else { return };

@@ -22,6 +22,7 @@ use super::quorum::Tally;
 use super::reads::Rounds;
 use super::transfer::Transfer;
 use super::types::{Index, LogId, NodeId};
+use super::witness::Reliance;
 use super::{Raft, Role};
 
 /// The state that a node has only while it leads.
@@ -30,6 +31,7 @@ pub(super) struct Leader {
     pub(super) progress: BTreeMap<NodeId, Progress>,
     /// The leader's first entry. Once it is committed, so is everything before it.
     pub(super) first: Index,
+    pub(super) reliance: Reliance,
     pub(super) rounds: Rounds,
     pub(super) lease: Lease,
     pub(super) transfer: Option<Transfer>,
@@ -87,7 +89,8 @@ impl Uncommitted {
 impl Raft {
     /// Turns a candidate into the leader. It appends an empty entry, because only an entry of its
     /// own term can be committed, and with it all entries before it (Raft 5.4.2 and 8).
-    pub(super) fn become_leader(&mut self, out: &mut Effects) {
+    /// `solo` is set if the witness has elected it.
+    pub(super) fn become_leader(&mut self, solo: Option<Reliance>, out: &mut Effects) {
         let ballots = std::mem::take(self.role.votes().expect("only votes make a leader"));
         let (first, timeout) = (self.last().index.next(), self.config.election_ticks);
         let grace =
@@ -96,9 +99,14 @@ impl Raft {
             self.members.current().members().into_iter().filter(|&id| id != self.config.id);
         let progress =
             |id| Progress { has_responded: ballots.contains_key(&id), ..Progress::new(first) };
+        let elected_by_nodes = match self.members.current().witness {
+            Some(_) => Reliance::Pairing { noted: first },
+            None => Reliance::Paired { noted: first },
+        };
         self.role = Role::Leader(Box::new(Leader {
             progress: others.map(|id| (id, progress(id))).collect(),
             first,
+            reliance: solo.unwrap_or(elected_by_nodes),
             rounds: Rounds::default(),
             lease: Lease::default(),
             transfer: None,
@@ -235,7 +243,8 @@ impl Raft {
         // A leader that does not hear a majority cannot commit anything, so clients need another
         // one (thesis 6.2).
         let is_checked = leader.age >= leader.first_check;
-        if is_checked && self.quorum().tally(|id| Some(self.is_heard(id))) != Tally::Won {
+        let heard = self.quorum().tally(self.hears_witness(), |id| Some(self.is_heard(id)));
+        if is_checked && heard != Tally::Won {
             self.become_follower(self.hard.term, None, out);
             return;
         }
@@ -387,7 +396,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         let own = self.config.id;
         let durable = |id| if id == own { self.writes.durable() } else { leader.matched(id) };
-        let reached = self.quorum().reached(durable);
+        let reached = self.reached_by_quorum(leader, |stored, _| stored, durable);
         if reached <= self.commit || self.terms.at(reached) != Some(self.hard.term) {
             return;
         }

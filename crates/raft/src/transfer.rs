@@ -9,6 +9,7 @@
 
 use super::message::{Effects, Message};
 use super::types::NodeId;
+use super::witness::Reliance;
 use super::{Raft, Role};
 
 /// A transfer in progress.
@@ -48,6 +49,10 @@ impl Raft {
     pub(super) fn continue_transfer(&mut self, heard: NodeId) {
         let last = self.last().index;
         let Role::Leader(leader) = &mut self.role else { return };
+        // Until the witness knows of the pairing, the target could not lead without this node.
+        if !matches!(leader.reliance, Reliance::Paired { .. }) {
+            return;
+        }
         let Some(transfer) = &mut leader.transfer else { return };
         let matched = leader.progress.get(&heard).map(|progress| progress.matched);
         if transfer.to == heard && !transfer.asked && matched == Some(last) {

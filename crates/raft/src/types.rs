@@ -191,6 +191,9 @@ pub struct Membership {
     /// The incarnation of each member's data directory, as soon as it is known. Messages from
     /// another incarnation are ignored.
     pub incarnations: BTreeMap<NodeId, u64>,
+    /// The random ID of the witness, a further voter that is only storage. With a witness, at most
+    /// two nodes vote, and no change is joint.
+    pub witness: Option<u64>,
 }
 
 impl Membership {

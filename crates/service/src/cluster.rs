@@ -101,6 +101,7 @@ pub fn local(context: &RequestContext) -> ClusterBody {
         waits_for: member.waits_for.map(|it| match it {
             WaitsFor::Log => "log".to_owned(),
             WaitsFor::ThirdMember => "third-member".to_owned(),
+            WaitsFor::Vacancy => "vacancy".to_owned(),
         }),
         sync_us: member.sync_us,
         round_trip_us: member.round_trip_us,

@@ -93,6 +93,8 @@ pub struct Packet {
     pub from: NodeId,
     /// The sender's incarnation.
     pub incarnation: u64,
+    /// The number of the sender's process. It is not encoded: the transport sets it, from the request.
+    pub process: Option<u64>,
     /// The newest rules that the sender's binary supports.
     pub rules: Rules,
     pub content: Content,
@@ -348,7 +350,16 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
     if !packet.is_empty() && !with_frames {
         return Err(WireError::Malformed("frames on a message that has none"));
     }
-    Ok(Some(Packet { from, incarnation, rules, content, clocks, report, frames: packet }))
+    Ok(Some(Packet {
+        from,
+        incarnation,
+        process: None,
+        rules,
+        content,
+        clocks,
+        report,
+        frames: packet,
+    }))
 }
 
 /// Reads the cluster and the receiver from the beginning of a packet; `None`: it is not a packet.
@@ -481,7 +492,8 @@ fn take_fields(kind: u8, input: &mut Fields<'_>) -> Result<Message, WireError> {
 /// Encodes a membership for a log entry or a snapshot.
 #[must_use]
 pub fn encode_membership(membership: &Membership) -> Vec<u8> {
-    let mut out = vec![1, u8::from(membership.auto_leave)];
+    let version = if membership.witness.is_some() { WITH_WITNESS } else { PLAIN };
+    let mut out = vec![version, u8::from(membership.auto_leave)];
     let lists = [
         &membership.voters,
         &membership.outgoing,
@@ -503,9 +515,14 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     for (id, incarnation) in &membership.incarnations {
         put(&mut out, &[id.0, *incarnation]);
     }
+    out.extend(membership.witness.into_iter().flat_map(u64::to_le_bytes));
     out
 }
 
+/// Begins a membership.
+const PLAIN: u8 = 1;
+/// Begins a membership that ends with the ID of its witness (feature version 12).
+const WITH_WITNESS: u8 = 3;
 /// Begins a log entry that has a cluster event before its membership (feature version 8).
 const WITH_EVENT: u8 = 2;
 
@@ -530,7 +547,8 @@ pub fn split_event(payload: &[u8]) -> (&[u8], &[u8]) {
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     let (_, membership) = split_event(bytes);
     let mut input = Fields { left: membership };
-    if input.u8()? != 1 {
+    let version = input.u8()?;
+    if version != PLAIN && version != WITH_WITNESS {
         return Err(WireError::Malformed("another version of a configuration"));
     }
     let auto_leave = match input.u8()? {
@@ -556,6 +574,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     for _ in 0..input.count()? {
         incarnations.insert(NodeId(input.u64()?), input.u64()?);
     }
+    let witness = if version == WITH_WITNESS { Some(input.u64()?) } else { None };
     if !input.left.is_empty() {
         return Err(WireError::Malformed("bytes after a configuration"));
     }
@@ -568,6 +587,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
         promote,
         addresses,
         incarnations,
+        witness,
     })
 }
 
@@ -843,11 +863,14 @@ mod tests {
             promote: vec![NodeId(4)],
             addresses: [(NodeId(1), "http://127.0.0.1:3001".to_owned())].into(),
             incarnations: [(NodeId(1), 7)].into(),
+            witness: None,
         };
-        let bytes = encode_membership(&membership);
-        assert_eq!(decode_membership(&bytes), Ok(membership));
-        for cut in 0..bytes.len() {
-            assert!(decode_membership(&bytes[..cut]).is_err(), "cut at {cut}");
+        for membership in [Membership { witness: Some(0), ..membership.clone() }, membership] {
+            let bytes = encode_membership(&membership);
+            assert_eq!(decode_membership(&bytes), Ok(membership));
+            for cut in 0..bytes.len() {
+                assert!(decode_membership(&bytes[..cut]).is_err(), "cut at {cut}");
+            }
         }
     }
 }

@@ -35,6 +35,7 @@ mod members;
 mod minority;
 mod model;
 mod nodes;
+mod pair;
 mod requests;
 mod set_back;
 mod sweeps;
@@ -68,6 +69,7 @@ use wire::{Address, WireError};
 pub(crate) use archive::ArchivePlan;
 pub(crate) use interlude::{Interlude, InterludeKind};
 pub(crate) use model::SMALL;
+pub(crate) use pair::PairPlan;
 pub(crate) use sweeps::earliest_expiry;
 
 use linear::{Action, Expect, History, OpId, Outcome};
@@ -160,6 +162,8 @@ pub(crate) struct Plan {
     pub(crate) managed: bool,
     /// The cluster has continuous backups.
     pub(crate) archive: Option<ArchivePlan>,
+    /// The cluster has two voting nodes and a witness.
+    pub(crate) pair: Option<PairPlan>,
     /// How much one entry deletes.
     pub(crate) limits: Limits,
 }
@@ -229,6 +233,7 @@ impl Plan {
             revocations: false,
             managed: false,
             archive: None,
+            pair: None,
             limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
@@ -355,6 +360,7 @@ pub(crate) struct Report {
     pub(crate) copies: copies::CopyReport,
     pub(crate) managed: managed::ManagedReport,
     pub(crate) archive: archive::ArchiveReport,
+    pub(crate) pair: pair::PairReport,
     pub(crate) trace: u64,
 }
 
@@ -366,6 +372,7 @@ impl Report {
         self.copies.add(&other.copies);
         self.managed.add(&other.managed);
         self.archive.add(&other.archive);
+        self.pair.add(&other.pair);
         self.events += other.events;
         self.operations += other.operations;
         self.unknown += other.unknown;
@@ -458,6 +465,8 @@ enum Happening {
     Deliver {
         node: usize,
         bytes: Vec<u8>,
+        /// The number of the sender's process.
+        process: Option<u64>,
         origin: Option<copies::Origin>,
     },
     Copy(copies::CopyEvent),
@@ -716,6 +725,7 @@ pub(crate) struct Sim {
     copies: copies::Copies,
     managed: managed::Managed,
     archive: archive::Archive,
+    pair: pair::Pair,
     report: Report,
 }
 
@@ -803,6 +813,7 @@ impl Sim {
             copies: copies::Copies::default(),
             managed: managed::Managed::default(),
             archive: archive::Archive::new(&plan),
+            pair: pair::Pair::default(),
             report: Report::default(),
             plan,
         };
@@ -847,6 +858,26 @@ impl Sim {
 
     /// Chaos, then peace: safety all the time, liveness at the end.
     pub(crate) fn run(mut self) -> Result<Report, Violation> {
+        match self.run_phases() {
+            Ok(()) => {}
+            Err(Violation(why)) if why == pair::UNSURVIVABLE => {
+                self.note_situation(pair::UNSURVIVABLE);
+                return Ok(self.report);
+            }
+            Err(violation) => return Err(violation),
+        }
+        let verdict = self.history.check();
+        if !verdict.is_ok() {
+            return Err(Violation(verdict.to_string()));
+        }
+        self.report.operations = self.history.len() as u64;
+        self.report.unknown = self.history.unknown() as u64;
+        self.report.terms = self.leaders.len() as u64;
+        self.report.committed = self.chains.keys().next_back().copied().unwrap_or(0);
+        Ok(self.report)
+    }
+
+    fn run_phases(&mut self) -> Result<(), Violation> {
         let founders = usize::try_from(self.plan.nodes).expect("small");
         for node in 0..founders {
             self.start(node)?;
@@ -854,11 +885,18 @@ impl Sim {
         self.start_copies();
         self.start_managed();
         self.start_archive();
+        self.start_pair();
         if self.plan.has_jwts() {
             self.spawn(None, issuer::schedule_fetches);
         }
         self.run_until(self.plan.chaos_us + self.plan.interlude.map_or(0, |it| it.length_us))?;
-        self.serve_without_minority()?;
+        if self.plan.pair.is_none() {
+            self.serve_without_minority()?;
+        } else if !self.try_pair()? {
+            self.quiet = true;
+            self.finish_clients();
+            return Ok(());
+        }
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
         // Changes under way at the end of the chaos have made members since, or do when a leader
@@ -894,16 +932,14 @@ impl Sim {
         self.check_indexes()?;
         self.check_no_revoked_write()?;
         self.settle_archive()?;
-        self.outlast_results()?;
-        let verdict = self.history.check();
-        if !verdict.is_ok() {
-            return Err(Violation(verdict.to_string()));
+        self.outlast_results()
+    }
+
+    /// Runs a step inside a task, which cannot return its violation.
+    fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Violation>) {
+        if let Err(Violation(why)) = step(self) {
+            self.wrong = Some(why);
         }
-        self.report.operations = self.history.len() as u64;
-        self.report.unknown = self.history.unknown() as u64;
-        self.report.terms = self.leaders.len() as u64;
-        self.report.committed = self.chains.keys().next_back().copied().unwrap_or(0);
-        Ok(self.report)
     }
 
     fn run_until(&mut self, end: u64) -> Result<(), Violation> {
@@ -965,14 +1001,18 @@ impl Sim {
                 }
                 Ok(())
             }
-            Happening::Deliver { node, bytes, origin } => match origin {
+            Happening::Deliver { node, bytes, process, origin } => match origin {
                 Some(origin) if !self.admits(node, &origin)? => Ok(()),
-                Some(_) | None => self.deliver(node, &bytes),
+                Some(_) | None => self.deliver(node, &bytes, process),
             },
             Happening::Copy(event) => self.happen_to_copies(event),
-            Happening::Gone { node, peer } => self.event(node, Event::LeaderGone(peer)),
+            Happening::Gone { node, peer } => self.event(node, Event::PeerGone(peer)),
             Happening::Sync { node, lifetime, job } => {
                 if !self.lives(node, lifetime) {
+                    return Ok(());
+                }
+                if self.pair.stalled == Some(node) {
+                    self.later(100_000, Happening::Sync { node, lifetime, job });
                     return Ok(());
                 }
                 if self.plan.lies == Some(Lie::Log) && self.chaos && self.rng.below(10) == 0 {

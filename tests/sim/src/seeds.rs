@@ -16,6 +16,7 @@ use crate::search::{catch, number, run_many};
 /// The fewest seeds of a run. With fewer, some faults may not occur.
 const SEEDS: u64 = 100;
 const ARCHIVE_SEEDS: u64 = 60;
+const PAIR_SEEDS: u64 = 100;
 /// Seeds in which a lie must show.
 const ENOUGH: u64 = 300;
 
@@ -39,6 +40,13 @@ fn no_seed_breaks_a_promise_of_the_archive() {
         let further = (0..2 * ARCHIVE_SEEDS).map(|seed| run(Plan::with_archive(1000 + seed)));
         total.archive.assert_exercised(seeds, further.map(|report| report.archive));
         total.minority.assert_exercised(seeds);
+    }
+}
+
+#[test]
+fn no_seed_stops_a_pair_or_loses_its_writes() {
+    if let Some((seeds, total)) = run_selected(Plan::pair, PAIR_SEEDS) {
+        total.pair.assert_exercised(seeds);
     }
 }
 
@@ -113,6 +121,7 @@ fn the_same_seed_gives_the_same_trace() {
     let managed = || run(Plan { managed: true, members: false, ..Plan::of(3) });
     assert_eq!(managed(), managed());
     assert_eq!(run(Plan::with_archive(3)), run(Plan::with_archive(3)));
+    assert_eq!(run(Plan::pair(3)), run(Plan::pair(3)));
 }
 
 /// Somebody changed the state of one node: the others outvote it, and it makes its state anew.

@@ -20,7 +20,7 @@ use api::answers::{ArchiveRelation, Archives, ClusterArchive};
 use api::health::RestoreEvidence;
 use api::moment;
 use archive_engine::lineage::{self, Choice, Summary};
-use archive_engine::witness::{ConflictingCluster, Relationship};
+use archive_engine::second_cluster::{ConflictingCluster, Relationship};
 use archive_engine::{Fault, Host, Observed, Target, Timing};
 use settings::Config;
 

@@ -20,7 +20,7 @@ use crate::destination::Destination;
 use crate::encryption::Recipients;
 use api::answers::{Archives, BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
-use archive_engine::witness::ConflictingCluster;
+use archive_engine::second_cluster::ConflictingCluster;
 use archive_engine::{Fault, Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
 use forecast::Forecast;

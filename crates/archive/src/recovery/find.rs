@@ -16,7 +16,7 @@ use crate::source::Report;
 use archive_engine::Fault;
 use archive_engine::inventory::Inventory;
 use archive_engine::lineage::{Summary, successors};
-use archive_engine::witness::{Growth, growth, window_ms};
+use archive_engine::second_cluster::{Growth, growth, window_ms};
 use raft::types::ClusterId;
 
 /// The archive of the cluster to recover.

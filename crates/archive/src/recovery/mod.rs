@@ -19,7 +19,7 @@ use crate::replay::{Point, Target};
 use crate::safeguards::withdraw_access;
 use crate::source::{Progress, Report};
 use archive_engine::Fault;
-pub use archive_engine::witness::Growth;
+pub use archive_engine::second_cluster::Growth;
 pub use destination::backup_settings;
 use engine::LaterAccounts;
 use engine::recovery_source::Choice;

@@ -40,7 +40,7 @@ impl RecoveredData {
     /// The first member that rules out the recovery. The stopped survivor counts towards a quorum.
     #[must_use]
     pub fn objection(&self, found: &BTreeMap<NodeId, OldMember>) -> Option<(NodeId, Objection)> {
-        let is_quorum = Quorum::of(&self.membership).reached(|id| {
+        let is_quorum = Quorum::of(&self.membership).reached(false, |id| {
             self.survivor == Some(id) || matches!(found.get(&id), Some(OldMember::Running { .. }))
         });
         let why = |member: &OldMember| match *member {

@@ -51,7 +51,8 @@ impl<W> Core<W> {
     }
 }
 
-/// Empty for an entry that only completes a joint change, or first records incarnations.
+/// Empty for an entry that only completes a joint change, first records incarnations, or replaces a lost
+/// witness.
 fn describe(old: &Membership, new: &Membership) -> String {
     let ids: BTreeSet<NodeId> = old.members().into_iter().chain(new.members()).collect();
     let mut changes = Vec::new();
@@ -76,6 +77,11 @@ fn describe(old: &Membership, new: &Membership) -> String {
                 }
             }
         }
+    }
+    match (old.witness, new.witness) {
+        (None, Some(_)) => changes.push("enabled the witness".to_owned()),
+        (Some(_), None) => changes.push("disabled the witness".to_owned()),
+        (None, None) | (Some(_), Some(_)) => {}
     }
     changes.join(", ")
 }

@@ -19,10 +19,10 @@ use store::{Disk, StoreError};
 const MARKER: &str = Marker::Duplicate.extension();
 
 impl<W> Core<W> {
-    /// This node as a process with a random `number`.
+    /// This node's process. Its number is Raft's seed, which is new at every start.
     #[must_use]
-    pub fn process(&self, number: u64) -> Process {
-        let us = self.us;
+    pub fn process(&self) -> Process {
+        let (us, number) = (self.us, self.raft.config().seed);
         Process { cluster: us.cluster, node: us.node, incarnation: us.incarnation, number }
     }
 

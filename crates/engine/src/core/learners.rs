@@ -74,7 +74,10 @@ impl<W> Core<W> {
         let learners = &mut self.learners.0;
         learners.retain(|id, it| raft.is_leader() && raft.waits_for(*id) == Some(it.waits_for));
         for (id, progress) in raft.progress() {
-            let Some(waits_for) = raft.waits_for(id) else { continue };
+            // Beside a witness, further members are meant to stay learners.
+            let Some(waits_for) = raft.waits_for(id).filter(|it| *it != WaitsFor::Vacancy) else {
+                continue;
+            };
             let learner = learners.entry(id).or_insert_with(|| Learner::new(waits_for, self.ticks));
             let lag = raft.last().index.0.saturating_sub(progress.matched.0);
             let lag = (progress.silent_ticks < raft.election_ticks()).then_some(lag);

@@ -76,6 +76,16 @@ impl<W> Core<W> {
         if let MemberChange::Admit(applicant) = change {
             self.judge(applicant, &current)?;
         }
+        if matches!(change, MemberChange::SetWitness(Some(_)))
+            && self.raft.is_leader()
+            && self.db.state().rules < state::rules::WITNESS
+        {
+            return Err(MembershipError::Refused(format!(
+                "a witness needs feature version {}: complete the upgrade first, for which `mmapctl \
+                 cluster upgrade` shows what is missing",
+                state::rules::WITNESS
+            )));
+        }
         change.target(&current, |id| self.raft.is_heard(id))
     }
 

@@ -34,7 +34,7 @@
 //! | subject | files |
 //! |---|---|
 //! | a request's path | `proposals`, `reads`, `protocol`, `replicate`, `window`, `apply`, `page_reads`, `page_job`, `abandoned` |
-//! | who leads, and who serves | `leadership`, `progress`, `round_trips`, `availability`, `ready`, `silence`, `alarms` |
+//! | who leads, and who serves | `leadership`, `witness`, `progress`, `round_trips`, `availability`, `ready`, `silence`, `alarms` |
 //! | members and upgrades | `changes`, `members`, `addresses`, `learners`, `rules`, `cluster_events`, `maintenance` |
 //! | time and expiry | `clock`, `sweep`, `sweep_rounds` |
 //! | the files on disk | `checkpoints`, `log_retention`, `snapshot_transfers`, `installation`, `defrag`, `defrag_job`, `full_disk` |
@@ -85,6 +85,7 @@ mod snapshot_transfers;
 pub(super) mod sweep;
 mod sweep_rounds;
 mod window;
+pub(super) mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,9 +111,9 @@ use snapshot_transfers::SnapshotTransfers;
 
 use super::messages::{Actions, Arrived, Event, Garbage, Now};
 use super::open::Parts;
-use raft::Raft;
 use raft::message::{Effects, Input, IoToken, NodeHealth, Replicate};
 use raft::types::{Index, NodeId, Rules, Term};
+use raft::{Raft, Standing};
 use state::{Limits, Sweep};
 use store::{Db, Disk, Log, LogReader, Published, StoreError, unless_full};
 use wire::Address;
@@ -236,6 +237,7 @@ pub struct Core<W> {
     readiness: Readiness,
     monitor: progress::WorkMonitor,
     leadership: leadership::Leadership,
+    witness: witness::Witness,
     incarnations: Incarnations,
     /// The newest rules that each member knows.
     member_rules: rules::MemberRules,
@@ -300,6 +302,7 @@ impl<W> Core<W> {
             readiness: Readiness::default(),
             monitor: progress::WorkMonitor::new(options.election_timeout_us),
             leadership: leadership::Leadership::default(),
+            witness: witness::Witness::default(),
             snapshot_transfers: SnapshotTransfers::default(),
             silence: Silence::default(),
             learners: Learners::default(),
@@ -401,6 +404,10 @@ impl<W> Core<W> {
     /// Those of the store. All of them are fatal.
     pub fn handle(&mut self, event: Event<W>, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let Some(event) = self.filter_while_ending(event, actions)? else { return Ok(()) };
+        if self.raft.standing() == Some(Standing::Solo) {
+            // Whether it may confirm a read alone depends on the time, which no tick reports after a pause.
+            self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
+        }
         match event {
             Event::Tick => self.tick(actions),
             Event::Packet(packet) => self.receive(packet, actions),
@@ -452,7 +459,11 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::Unreachable(peer) => self.step_raft(Input::Unreachable { peer }, actions),
-            Event::LeaderGone(peer) => self.step_raft(Input::LeaderGone { peer }, actions),
+            Event::PeerGone(peer) => {
+                self.note_peer_gone(peer);
+                self.step_raft(Input::LeaderGone { peer }, actions)
+            }
+            Event::Witness(done) => self.witness_responded(*done, actions),
             Event::Located(id, incarnation, url) => {
                 self.locate(id, incarnation, url);
                 Ok(())
@@ -550,6 +561,7 @@ impl<W> Core<W> {
         self.write_markers()?;
         self.install_arrived(actions)?;
         self.continue_changes(actions)?;
+        self.advance_witness(actions)?;
         self.write(actions)?;
         self.send_entries(actions);
         actions.again = true;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Core;
 use super::protocol::AppendContent;
 use crate::messages::{Actions, Answer};
-use crate::write::WriteError;
+use crate::write::{Unavailable, WriteError};
 use raft::message::{Input, Refusal};
 use raft::types::{EntryKind, Index, LogId};
 use store::StoreError;
@@ -104,6 +104,10 @@ impl<W> Core<W> {
         let (waiters, payloads): (Vec<W>, Vec<Bytes>) = batch.into_iter().unzip();
         if let Some(error) = self.displaced_write_error() {
             reject(waiters, &error, actions);
+            return Ok(());
+        }
+        if self.is_upload_overdue() {
+            reject(waiters, &WriteError::Unavailable(Unavailable::WitnessFailing), actions);
             return Ok(());
         }
         self.note_requests(waiters.len());

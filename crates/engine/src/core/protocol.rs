@@ -164,6 +164,7 @@ impl<W> Core<W> {
         if packet.rules < self.floor() {
             return Ok(());
         }
+        self.note_process(&packet, actions)?;
         let wire::Packet { from, content, clocks, report, frames, .. } = packet;
         let mut envelope = match content {
             wire::Content::Protocol(envelope) => envelope,

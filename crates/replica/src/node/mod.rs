@@ -152,7 +152,7 @@ impl Node {
         core.locate(us.node, us.incarnation, config.node.advertise.clone());
         core.list_members(listed_members(config, core.raft().membership()));
         let unnumbered = if core.uses_list() { config.etcd.peer_urls.clone() } else { Vec::new() };
-        let process = core.process(random_u64());
+        let process = core.process();
         let (refusal_sender, refusals) = mpsc::channel(8);
         let observer = PeerObserver {
             refusals: refusal_sender,

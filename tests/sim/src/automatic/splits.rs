@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use archive_engine::PredecessorUrls;
 use archive_engine::lineage;
-use archive_engine::witness::{
+use archive_engine::second_cluster::{
     ConflictingCluster, Growth, Relationship, ReportedClusters, growth, window_ms,
 };
 use bytes::Bytes;

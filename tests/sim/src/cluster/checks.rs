@@ -26,13 +26,18 @@ pub(super) fn fresh_write() -> Bytes {
 
 impl Sim {
     pub(super) fn check(&mut self, node: usize) -> Result<(), Violation> {
+        if self.plan.pair.is_some() && self.nodes[node].core.is_some() {
+            self.check_pair_leader(node)?;
+        }
         let it = &mut self.nodes[node];
         let Some(core) = &it.core else { return Ok(()) };
         let (raft, id) = (core.raft(), it.id);
         let term = raft.term().0;
         self.report.trace = fold(self.report.trace, &[self.now, id.0, term, core.applied().0]);
         self.time.note_last(raft.last(), self.now);
-        if raft.is_leader() {
+        // After a rollback, only the witness can tell a pairing leader that it must not lead.
+        let leads = raft.is_leader() && raft.standing() != Some(raft::Standing::Pairing);
+        if leads {
             let us = (id, it.incarnation);
             let leader = *self.leaders.entry(term).or_insert(us);
             if leader != us {
@@ -71,7 +76,7 @@ impl Sim {
         let has_advanced = it.applied != applied || it.term == 0;
         it.applied = applied;
         it.acked = it.acked.filter(|acked| is_in_log(core, *acked));
-        let newly_leads = raft.is_leader() && it.term != term;
+        let newly_leads = leads && it.term != term;
         it.term = term;
         self.look_at_older(node);
         self.check_committed(node)?;
@@ -82,7 +87,7 @@ impl Sim {
         if newly_leads {
             self.check_complete(node)?;
         }
-        Ok(())
+        if self.plan.pair.is_some() { self.check_witness() } else { Ok(()) }
     }
 
     /// Looks at what a node says before it is sent: true after a vote.
@@ -170,6 +175,9 @@ impl Sim {
                 raft.membership(),
                 raft.progress().collect::<Vec<_>>(),
             );
+            if let Some(witness) = core.witness_status() {
+                picture += &format!(" {witness:?}");
+            }
         }
         picture
     }

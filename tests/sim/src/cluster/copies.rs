@@ -79,7 +79,7 @@ pub(super) struct Copies {
     all: Vec<Copy>,
     /// They were given a member list that names only copies.
     are_separate: bool,
-    /// The last process number. Those of the originals count their lifetimes, and are lower.
+    /// The last process number. Those of the originals are lower.
     number: u32,
 }
 
@@ -97,7 +97,7 @@ impl Sim {
 
     pub(super) fn origin_of(&self, node: usize) -> Option<Origin> {
         let it = &self.nodes[node];
-        let process = it.core.as_ref().filter(|_| self.plan.copies)?.process(it.lifetime);
+        let process = it.core.as_ref().filter(|_| self.plan.copies)?.process();
         Some(Origin { process, url: self.address(it.id), copy: None })
     }
 
@@ -237,12 +237,13 @@ impl Sim {
         it.core = None;
         it.disk = it.disk.image(Survival::None);
         it.number = u64::from(self.copies.number) << 32;
+        it.options.raft.seed = it.number;
         it.urls.clear();
         let mut core = match open(Arc::new(it.disk.clone()), it.options.clone()) {
             Ok((parts, _)) => Core::new(parts, options),
             Err(error) => return self.copy_failed(copy, &error),
         };
-        let Process { node, incarnation, .. } = core.process(it.number);
+        let Process { node, incarnation, .. } = core.process();
         if engine::refuse_duplicate(&it.disk, &nodes::db_path(), node, incarnation).is_err() {
             self.report.copies.denied_starts += 1;
             return Ok(());
@@ -280,8 +281,7 @@ impl Sim {
             return self.copy_failed(copy, &error);
         }
         it.urls.extend(core.addresses().map(|(id, url)| (id, url.to_owned())));
-        let origin =
-            Origin { process: core.process(it.number), url: it.url.clone(), copy: Some(copy) };
+        let origin = Origin { process: core.process(), url: it.url.clone(), copy: Some(copy) };
         packets.into_iter().try_for_each(|packet| self.send_from_copy(copy, &origin, packet))
     }
 
@@ -305,7 +305,8 @@ impl Sim {
             let Some(to) = self.copy_at(&url) else { return Ok(()) };
             Happening::Copy(CopyEvent::Deliver { to, bytes, origin })
         } else {
-            Happening::Deliver { node: members::place_of(&url), bytes, origin: Some(origin) }
+            let (node, process) = (members::place_of(&url), Some(origin.process.number));
+            Happening::Deliver { node, bytes, process, origin: Some(origin) }
         };
         let delay = 100 + self.rng.below(self.plan.faults.delay_us);
         self.later(delay, what);

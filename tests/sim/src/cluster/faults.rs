@@ -24,7 +24,10 @@ impl Sim {
         let every = self.plan.faults.every_us;
         let next = every / 2 + self.rng.below(every);
         self.later(next, Happening::Fault);
-        let node = pick(&mut self.rng, self.nodes.len() as u64);
+        let node = match self.plan.pair {
+            Some(_) => self.draw_voter(),
+            None => pick(&mut self.rng, self.nodes.len() as u64),
+        };
         if self.rng.below(3) == 0 {
             self.nodes[node].skew_ms = wrong_by(&mut self.rng);
         }
@@ -94,7 +97,11 @@ impl Sim {
     /// nothing survives the loss of a majority. Damage that nobody has touched yet counts.
     fn rot(&mut self, node: usize) -> Result<(), Violation> {
         self.forget_rotten();
-        if !self.plan.rot || self.rotten.is_some() || !self.is_sound() {
+        let can_spare = match self.plan.pair {
+            Some(_) => self.tolerant_leader().is_some() && self.may_lose_a_copy(),
+            None => self.is_sound(),
+        };
+        if !self.plan.rot || self.rotten.is_some() || !can_spare {
             return Ok(());
         }
         if self.nodes[node].core.is_some() {
@@ -183,7 +190,7 @@ impl Sim {
             let envelope = Envelope { from, to, term, message: Message::TimeoutNow };
             let bytes = wire::encode(us, &envelope, 0, Rules::FIRST);
             let delay = 100 + self.rng.below(2_000);
-            self.later(delay, Happening::Deliver { node, bytes, origin: None });
+            self.later(delay, Happening::Deliver { node, bytes, process: None, origin: None });
         }
         self.partition(leader);
     }

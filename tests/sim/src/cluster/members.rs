@@ -171,7 +171,7 @@ impl Sim {
     }
 
     /// A node that does not belong to the cluster wants to: with an empty disk, or as it was.
-    fn draw_addition(
+    pub(super) fn draw_addition(
         &mut self,
         members: &[NodeId],
     ) -> Result<Option<(MemberChange, Option<usize>)>, Violation> {
@@ -346,17 +346,18 @@ impl Sim {
             if entry.kind == EntryKind::Config {
                 let config = wire::decode_membership(entry.payload)
                     .map_err(|error| Violation(format!("a configuration: {error}")))?;
-                let before = self.ruling();
-                if !follows(before, &config) {
+                let before = self.ruling().clone();
+                if !follows(&before, &config) {
                     let why = format!("{config:?} follows {before:?}");
                     return Err(Violation(why));
                 }
+                self.note_pair_change(&before, &config);
                 self.report.configs += 1;
                 self.report.joint += u64::from(config.is_joint());
                 self.configs.push((index, config));
             }
         }
-        self.committed = commit;
+        let first = std::mem::replace(&mut self.committed, commit) + 1;
         let core = self.nodes[node].core.as_ref().expect("it is checked");
         if !core.raft().is_leader() || self.plan.lies.is_some() {
             return Ok(());
@@ -375,7 +376,12 @@ impl Sim {
         // The leader then appends another configuration later in the same turn.
         let before_turn = self.nodes[node].config.as_ref();
         let was_ruling = before_turn.filter(|it| *it == core.raft().membership_at(Index(commit)));
-        if !is_held(config) && !was_ruling.is_some_and(is_held) {
+        let mut has_quorum = is_held(config) || was_ruling.is_some_and(is_held);
+        let config = config.clone();
+        if config.witness.is_some() {
+            has_quorum = self.has_two_copies(node, first, has_quorum && config.voters.len() == 2);
+        }
+        if !has_quorum {
             let why = format!("{id} takes {commit} as committed without a quorum of {config:?}");
             return Err(Violation(why));
         }
@@ -437,6 +443,12 @@ pub(super) fn lasting(core: &Core<Wait>) -> Membership {
 
 /// Could a majority of the one and a majority of the other be apart?
 fn follows(before: &Membership, after: &Membership) -> bool {
+    if before.witness != after.witness {
+        return before.voters == after.voters && !before.is_joint() && !after.is_joint();
+    }
+    if after.witness.is_some() && (after.is_joint() || after.voters.len() > 2) {
+        return false;
+    }
     if before.is_joint() {
         return !after.is_joint() && after.voters == before.voters;
     }

@@ -202,8 +202,10 @@ impl Sim {
         it.core = None;
         it.frontend = None;
         let (peer, held) = (it.id, std::mem::take(&mut it.held));
-        for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            self.later(500, Happening::Gone { node: other, peer });
+        if self.is_exit_noticed() {
+            for other in (0..self.nodes.len()).filter(|other| *other != node) {
+                self.later(500, Happening::Gone { node: other, peer });
+            }
         }
         // Its connections break, which the senders of snapshots notice.
         for what in held {
@@ -367,6 +369,9 @@ impl Sim {
             let took = 500 + self.rng.below(20_000);
             self.later(took, Happening::Spare { node, lifetime, job });
         }
+        if let Some(job) = work.witness {
+            self.run_witness_job(node, job);
+        }
         for job in work.page_jobs {
             let slow = if self.chaos && self.rng.below(20) == 0 { 600_000 } else { 2_000 };
             let took = 100 + self.rng.below(slow);
@@ -427,6 +432,7 @@ impl Sim {
             bytes.extend_from_slice(part);
         }
         let copies = if self.chaos && self.rng.below(1000) < faults.duplicate { 2 } else { 1 };
+        let process = self.nodes[from].core.as_ref().map(|core| core.process().number);
         for _ in 0..copies {
             let extra = if self.chaos { faults.delay_us } else { 500 };
             // Rival candidates in one term need requests that take their time.
@@ -435,7 +441,12 @@ impl Sim {
             let delay = 100 + self.rng.below(extra) + self.congestion_us();
             self.later(
                 delay,
-                Happening::Deliver { node: to, bytes: bytes.clone(), origin: self.origin_of(from) },
+                Happening::Deliver {
+                    node: to,
+                    bytes: bytes.clone(),
+                    process,
+                    origin: self.origin_of(from),
+                },
             );
         }
     }
@@ -469,7 +480,12 @@ impl Sim {
         self.event(node, Event::Located(from, packet.incarnation, there))
     }
 
-    pub(super) fn deliver(&mut self, node: usize, bytes: &[u8]) -> Result<(), Violation> {
+    pub(super) fn deliver(
+        &mut self,
+        node: usize,
+        bytes: &[u8],
+        process: Option<u64>,
+    ) -> Result<(), Violation> {
         let SimNode { id, rules, .. } = self.nodes[node];
         let us = Address { cluster: ClusterId(7), node: id, incarnation: 0, rules };
         let mut buffer = BytesMut::from(bytes);
@@ -495,7 +511,7 @@ impl Sim {
         let (from, there) = (packet.from, self.address(packet.from));
         self.nodes[node].urls.entry(from).or_insert(there);
         self.meet(node, &packet)?;
-        self.event(node, Event::Packet(packet))
+        self.event(node, Event::Packet(wire::Packet { process, ..packet }))
     }
 
     pub(super) fn receive_snapshot(

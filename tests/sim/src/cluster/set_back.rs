@@ -25,8 +25,14 @@ pub(super) struct Image {
 pub(super) struct Older {
     pub(super) node: usize,
     /// The last entry that was committed when it came back, or that it had acknowledged.
-    goal: u64,
+    pub(super) goal: u64,
     noticed: bool,
+}
+
+impl Older {
+    pub(super) fn new(node: usize, goal: u64) -> Self {
+        Self { node, goal, noticed: false }
+    }
 }
 
 impl Sim {
@@ -88,7 +94,7 @@ impl Sim {
             // It may vote again in a term that is over.
             let (id, lifetime) = (it.id, it.incarnation);
             self.votes.retain(|(voter, of, _), _| (*voter, *of) != (id, lifetime));
-            self.older = Some(Older { node, goal, noticed: false });
+            self.older = Some(Older::new(node, goal));
             self.report.set_backs += 1;
         }
         self.start(node)

@@ -5,7 +5,7 @@
 //!
 //! | cause | when | target | attempts |
 //! |---|---|---|---|
-//! | stalled log | a quorum of the others has completed the sync that the leader requested | a fit one of those, preferably one that can win without the leader | it resigns |
+//! | stalled log | a quorum of the others has completed the sync that the leader requested. A witness that would elect the other node counts | a fit one of those, preferably one that can win without the leader | it resigns |
 //! | stalled link | the followers that get no entries prevent commits, and the others could elect a leader | a fit voter, preferably one that can win without it | it resigns |
 //! | displaced | its files have disappeared | any voter that responds, the readiest first | in turn, without end |
 //! | stopping | it shuts down | the same | each voter once |
@@ -94,6 +94,8 @@ pub(super) struct Facts<'a> {
     pub(super) is_full: bool,
     /// The budget allows a handover, no operator has chosen this leader, and it has sent all entries.
     pub(super) may_yield_to_faster: bool,
+    /// The other one of two voting nodes could lead with the witness.
+    pub(super) has_witness_for_partner: bool,
     /// Among equals, the later one is preferred.
     pub(super) followers: Vec<Follower>,
 }
@@ -153,6 +155,13 @@ pub(super) enum Decision {
     NoTarget,
 }
 
+/// A voter that is no follower.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Other {
+    Leader,
+    Witness,
+}
+
 /// How good a target a voter is. All candidates of one cause have the same variant.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Preference {
@@ -191,19 +200,22 @@ pub(super) fn decide(facts: &Facts<'_>, current: Option<&Handover>) -> Decision 
 }
 
 impl Facts<'_> {
-    fn is_quorum(&self, has_leader: bool, includes: impl Fn(&Follower) -> bool) -> bool {
+    /// Whether the followers that `includes` accepts are a quorum, together with `other`.
+    fn is_quorum(&self, other: Option<Other>, includes: impl Fn(&Follower) -> bool) -> bool {
+        let has_witness = other == Some(Other::Witness) && self.has_witness_for_partner;
         let is_member = |id| {
-            (has_leader && id == self.id)
+            (other == Some(Other::Leader) && id == self.id)
                 || self.followers.iter().any(|it| it.id == id && includes(it))
         };
-        Quorum::of(self.membership).tally(|id| Some(is_member(id))) == Tally::Won
+        Quorum::of(self.membership).tally(has_witness, |id| Some(is_member(id))) == Tally::Won
     }
 
     fn causes(&self) -> impl Iterator<Item = Cause> {
-        let is_log_stalled = self.is_quorum(false, |it| it.reports(|work| work.has_synced));
+        let is_log_stalled =
+            self.is_quorum(Some(Other::Witness), |it| it.reports(|work| work.has_synced));
         let is_link_stalled = self.followers.iter().any(|it| it.reports(|work| work.is_starved))
-            && !self.is_quorum(true, |it| it.reports(|work| !work.is_starved))
-            && self.is_quorum(false, Follower::is_fit);
+            && !self.is_quorum(Some(Other::Leader), |it| it.reports(|work| !work.is_starved))
+            && self.is_quorum(None, Follower::is_fit);
         let causes = [
             (Cause::Stalled(Resource::Log), is_log_stalled),
             (Cause::Stalled(Resource::Link), is_link_stalled),
@@ -261,8 +273,7 @@ impl Facts<'_> {
                     Resource::Database => work.applied > self.applied,
                 };
                 // The others vote only for a log that is as long as theirs.
-                let can_win =
-                    self.is_quorum(false, |it| it.is_fit() && it.matched <= voter.matched);
+                let can_win = self.is_quorum(None, |it| it.is_fit() && it.matched <= voter.matched);
                 let election = Preference::Election {
                     can_win,
                     has_good_links: !work.has_bad_links,
@@ -325,6 +336,7 @@ mod tests {
             is_stuck: leader.contains("stuck"),
             is_full: leader.contains("full"),
             may_yield_to_faster: true,
+            has_witness_for_partner: leader.contains("witnessed"),
             followers: words.map(follower).collect(),
         };
         decide(&facts, current.as_ref())
@@ -427,6 +439,14 @@ mod tests {
             // The request of an operator has timed out.
             ("", "well tried,campaigning", Stay),
         ]);
+    }
+
+    #[test]
+    fn one_of_two_nodes_resigns_only_if_the_other_could_lead_with_the_witness() {
+        let pair = Membership { witness: Some(7), ..voters(1..=2) };
+        assert_eq!(decision(&pair, "witnessed", "synced"), resign(LOG, 2));
+        assert_eq!(decision(&pair, "", "synced"), Stay);
+        assert_eq!(decision(&pair, "witnessed", "starved"), Stay, "it takes over instead");
     }
 
     #[test]

@@ -29,6 +29,7 @@ impl<W> Core<W> {
         if self.log.damaged().is_some()
             || self.ending.is_some()
             || self.has_no_data()
+            || self.lacks_witnessed_entry()
             || (self.is_displaced() && (!self.raft.is_leader() || cannot_transfer))
         {
             Fitness::Unable

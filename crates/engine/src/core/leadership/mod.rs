@@ -9,12 +9,15 @@
 //! | `decision` | should the leader go, to whom, and when does it try the next voter? |
 //! | `fitness` | how fit is this node to lead? |
 //! | `operator` | may a requested transfer begin? |
+//! | `takeover` | when does one of two nodes lead with the witness instead of the other? |
 
 mod decision;
 mod fitness;
 mod operator;
+mod takeover;
 
 pub(super) use decision::{Cause, Follower, Work};
+pub(super) use takeover::{Takeover, TakeoverCause};
 
 use super::Core;
 use crate::messages::Actions;
@@ -61,6 +64,10 @@ impl<W> Core<W> {
         self.judge_leadership(actions)
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        self.leadership.is_stopping
+    }
+
     /// Whether a tick may begin or continue a handover.
     pub(super) fn wants_to_hand_over(&self) -> bool {
         self.raft.is_leader()
@@ -90,6 +97,7 @@ impl<W> Core<W> {
             is_stuck: self.has_hung_checkpoint(),
             is_full: self.is_disk_full(),
             may_yield_to_faster: self.may_yield_to_faster(),
+            has_witness_for_partner: self.has_witness_for_partner(),
             followers: self.observed_followers(),
         }
     }

@@ -151,7 +151,8 @@ impl Pace {
             let peer = self.peers.get(&voter)?;
             Some(Reverse(peer.round_trip.get()?.saturating_add(peer.sync_us)))
         };
-        let Reverse(quorum_us) = Quorum::of(membership).reached(acknowledges_after)?;
+        // A witness is equally far from both nodes, and is not used while both run.
+        let Reverse(quorum_us) = Quorum::of(membership).reached(None, acknowledges_after)?;
         let own = self.own_delay();
         // Late ticks and slow syncs of this node also lengthen its round trips.
         let bottleneck = if quorum_us / 2 > own.us { Bottleneck::Link } else { own.bottleneck };

@@ -53,7 +53,7 @@ impl Drop for LeaderProbe {
                 tokio::time::sleep(pause).await;
                 if handle.shared.peers.is_refused(peer).await {
                     telemetry::log!(INFO, %peer, "the leader's process is gone");
-                    let gone = Task::Event(Event::LeaderGone(peer));
+                    let gone = Task::Event(Event::PeerGone(peer));
                     drop(handle.shared.inbox.send(gone).await);
                     return;
                 }

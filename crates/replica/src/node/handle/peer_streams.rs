@@ -9,7 +9,7 @@ use super::leader_probe::LeaderProbe;
 use super::{ByteStream, Handle, PeerError};
 use crate::node::runtime::task::Task;
 use crate::peers::{IncomingError, Sender};
-use engine::Event;
+use engine::{Event, Process};
 use raft::message::Message;
 use raft::types::NodeId;
 use store::is_no_space;
@@ -73,7 +73,7 @@ impl Handle {
             }
             buffer.extend_from_slice(&chunk);
             self.shared.arrivals.advanced(buffer.len());
-            while let Some(packet) = self.decode(&mut buffer)? {
+            while let Some(packet) = self.decode(&mut buffer, process)? {
                 probe.from = Some(packet.from);
                 // Trust the request headers only after a packet addressed to this cluster and node.
                 if let Some(sender) = sender.take() {
@@ -90,7 +90,7 @@ impl Handle {
     pub async fn peer_vote(&self, body: Bytes, sender: Sender) -> Result<bool, PeerError> {
         let mut buffer = BytesMut::from(&body[..]);
         let packet = self
-            .decode(&mut buffer)?
+            .decode(&mut buffer, sender.process)?
             .filter(|_| buffer.is_empty())
             .ok_or_else(|| PeerError::Malformed("expected exactly one packet".into()))?;
         let wire::Content::Protocol(envelope) = &packet.content else {
@@ -121,11 +121,16 @@ impl Handle {
 
     /// Decodes one packet. A packet for another cluster means that its sender considers this node a
     /// member of that cluster.
-    fn decode(&self, buffer: &mut BytesMut) -> Result<Option<wire::Packet>, WireError> {
+    fn decode(
+        &self,
+        buffer: &mut BytesMut,
+        process: Option<Process>,
+    ) -> Result<Option<wire::Packet>, WireError> {
         let us = self.shared.us;
         let before = buffer.len();
-        let decoded = wire::decode(us, buffer);
-        if let Ok(Some(packet)) = &decoded {
+        let mut decoded = wire::decode(us, buffer);
+        if let Ok(Some(packet)) = &mut decoded {
+            packet.process = process.map(|process| process.number);
             telemetry::metrics::etcd::Traffic::From(packet.from.0).count(before - buffer.len());
         }
         if let Err(WireError::Misdirected { .. }) = &decoded
