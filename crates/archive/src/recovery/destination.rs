@@ -102,7 +102,7 @@ pub(super) fn inherit(plan: &Plan<'_>, newest: &View) -> Result<InheritedBackups
         });
     }
     let mut stored = known_settings(config, newest)?;
-    let given = plan.witness().and_then(|it| it.given.as_ref());
+    let given = plan.watched_archive().and_then(|it| it.given.as_ref());
     if is_rehearsal {
         // An empty stored URL also overrides the config files.
         stored.insert(URL.into(), String::new());
@@ -126,7 +126,8 @@ pub(super) fn inherit(plan: &Plan<'_>, newest: &View) -> Result<InheritedBackups
 fn predecessor_urls(plan: &Plan<'_>, newest: &View) -> Result<PredecessorUrls, Error> {
     let recorded = Some(Record::of(newest)?.target.url).filter(|it| !it.is_empty());
     // A restored directory has forgotten the original's URL.
-    let url = recorded.or_else(|| plan.witness()?.inventory.fulls.last()?.manifest.url.clone());
+    let url =
+        recorded.or_else(|| plan.watched_archive()?.inventory.fulls.last()?.manifest.url.clone());
     Ok(PredecessorUrls::of(newest)?.of_successor(&url.unwrap_or_default()))
 }
 

@@ -190,7 +190,7 @@ impl Plan<'_> {
 
     /// The archive to which the old cluster would upload if it were running.
     #[must_use]
-    pub fn witness(&self) -> Option<&FoundArchive<'_>> {
+    pub fn watched_archive(&self) -> Option<&FoundArchive<'_>> {
         self.archive.as_ref().or(self.original.as_ref())
     }
 

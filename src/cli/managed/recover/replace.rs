@@ -157,7 +157,7 @@ impl Recovery<'_> {
     /// Whether there is more to recover. Fails if the old cluster keeps uploading.
     fn has_archive_grown(&self, filled: &Filled<Members>) -> Result<bool, Fatal> {
         let is_exempt = self.args.rehearse || self.args.archive_is_catching_up;
-        let Some(found) = self.plan.witness().filter(|_| !is_exempt) else {
+        let Some(found) = self.plan.watched_archive().filter(|_| !is_exempt) else {
             return Ok(false);
         };
         ctl::show::aside("watching the archive for uploads of the old cluster");
