@@ -307,9 +307,20 @@ run_client_tests() (
             NAME=$name perl -pi -e 's/\w+(?=\("\Q$ENV{NAME}\E",)/(() => {})/' ./*.test.js
         fi
     done
-    with_clients isolated node --test --test-reporter=spec ./*.test.js
-    with_clients isolated pytest -q -W error --confcutdir . -k "$selected" ./test_*.py
+    run_node_client_tests
+    run_python_client_tests "$selected"
 )
+
+# run_node_client_tests [OPTION...]: in the current directory.
+# shellcheck disable=SC2120 # .ci/run passes options
+run_node_client_tests() {
+    with_clients isolated node --test --test-reporter=spec "$@" ./*.test.js
+}
+
+# run_python_client_tests EXPRESSION: those in the current directory that it selects.
+run_python_client_tests() {
+    with_clients isolated pytest -q -W error --confcutdir . -k "$1" ./test_*.py
+}
 
 # What the tests in tests/processes run beside mmapd.
 need_fault_tools() {

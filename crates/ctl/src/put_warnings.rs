@@ -73,7 +73,9 @@ pub(super) async fn check_boolean(
     key: &[u8],
     value: &[u8],
 ) -> Result<(), Failure> {
-    if !formats::is_word_for_false(value.trim_ascii()) {
+    let word = value.trim_ascii();
+    // An import takes these two for text, such as a country's code. Over a Boolean they are not.
+    if !formats::is_word_for_false(word) && !matches!(word, b"NO" | b"OFF") {
         return Ok(());
     }
     let current_type = async {

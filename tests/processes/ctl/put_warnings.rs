@@ -50,6 +50,7 @@ fn a_value_that_would_be_misread_is_not_written() {
     put(&ctl, &["flag", "true"], "");
     for (args, remedy) in [
         (&["put", "flag", "False"][..], "write false"),
+        (&["put", "flag", "OFF"], "write false"),
         (&["put", "flag", "off\n"], "write false"),
         (&["put", "flag", "{bad", json], "not valid JSON"),
     ] {

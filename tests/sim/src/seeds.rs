@@ -10,7 +10,9 @@ use std::path::Path;
 use testing::Rng;
 
 use crate::automatic;
-use crate::cluster::{self, ArchivePlan, Interlude, InterludeKind, Lie, Plan, Report, Sim};
+use crate::cluster::{
+    self, ArchivePlan, Interlude, InterludeKind, Lie, PairPlan, Plan, Report, Sim,
+};
 use crate::search::{catch, number, run_many};
 
 /// The fewest seeds of a run. With fewer, some faults may not occur.
@@ -106,8 +108,7 @@ fn no_seed_loses_an_acknowledged_write() {
     }
     assert_eq!(managed.missing(), None, "no seed has reached this situation");
     total.copies.assert_exercised();
-    let further = (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.io_faults);
-    total.io_faults.assert_exercised(seeds, further.map(|plan| run(plan).io_faults));
+    total.io_faults.assert_exercised(seeds);
     total.minority.assert_exercised(seeds);
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
@@ -255,6 +256,26 @@ const BUGS: &[&str] = &[
     "unlisted_address_kept",
     "view_with_old_accounts",
     "vote_in_amnesia",
+    "witness_append_not_compared",
+    "witness_append_not_listed",
+    "witness_commit_without_upload",
+    "witness_last_not_on_partner",
+    "witness_newest_pruned",
+    "witness_paired_while_solo",
+    "witness_pairing_ignores_last",
+    "witness_pairing_ignores_term",
+    "witness_pairing_too_early",
+    "witness_refilled",
+    "witness_removed_with_partner",
+    "witness_unpaired_after_election",
+    "witness_unpaired_after_restart",
+    "witness_upload_lowers_last",
+    "witness_vote_keeps_last",
+    "witness_vote_without_marker",
+    "witness_votes_against_solo",
+    "witness_votes_for_restarted",
+    "witness_votes_when_lost",
+    "witness_votes_without_last",
     "young_results_evicted",
 ];
 
@@ -266,6 +287,27 @@ pub(crate) fn archiving(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Pla
     (archive.copies, archive.operators) = (false, false);
     select(archive);
     Plan { upgrades: false, absent_from_us: None, chaos_us: 10_000_000, ..plan }
+}
+
+/// A short plan for a pair, with only the kinds of trouble that `select` turns on.
+fn pairing(seed: u64, select: impl FnOnce(&mut PairPlan)) -> Plan {
+    let mut pair = PairPlan {
+        failures: 20,
+        outages: false,
+        losses: false,
+        rollbacks: false,
+        kept: 1,
+        every_us: 1_500_000,
+    };
+    select(&mut pair);
+    let mut plan =
+        Plan { pair: Some(pair), chaos_us: 15_000_000, interlude: None, ..Plan::pair(seed) };
+    plan.members = false;
+    plan.rot = false;
+    plan.io_faults = false;
+    plan.commands = false;
+    plan.revocations = false;
+    plan
 }
 
 /// A plan in which this bug can show.
@@ -354,6 +396,26 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             plan = archiving(seed, |it| (it.losses, it.retried_fulls) = (true, true));
             plan.clients = 0;
         }
+        "witness_append_not_compared"
+        | "witness_append_not_listed"
+        | "witness_commit_without_upload"
+        | "witness_last_not_on_partner"
+        | "witness_newest_pruned"
+        | "witness_paired_while_solo"
+        | "witness_upload_lowers_last"
+        | "witness_vote_keeps_last"
+        | "witness_votes_against_solo" => plan = pairing(seed, |_| {}),
+        "witness_pairing_ignores_last"
+        | "witness_pairing_ignores_term"
+        | "witness_pairing_too_early"
+        | "witness_unpaired_after_election"
+        | "witness_unpaired_after_restart"
+        | "witness_votes_for_restarted"
+        | "witness_votes_without_last" => plan = pairing(seed, |it| it.rollbacks = true),
+        "witness_refilled" | "witness_vote_without_marker" | "witness_votes_when_lost" => {
+            plan = pairing(seed, |it| it.losses = true);
+        }
+        "witness_removed_with_partner" => plan = Plan { members: true, ..pairing(seed, |_| {}) },
         _ => panic!("no plan for {bug}"),
     }
     plan

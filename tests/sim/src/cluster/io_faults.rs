@@ -47,9 +47,7 @@ impl IoFaultReport {
         self.rejected_writes += other.rejected_writes;
     }
 
-    /// A full leader rejects a write only once no voter is left to try, which few seeds reach. So the
-    /// reports of `further` seeds are searched for that.
-    pub(crate) fn assert_exercised(&self, seeds: u64, mut further: impl Iterator<Item = Self>) {
+    pub(crate) fn assert_exercised(&self, seeds: u64) {
         assert!(self.failed_writes > seeds / 2, "writes failed: {self:?}");
         assert!(self.failed_syncs > seeds / 4, "so did syncs: {self:?}");
         assert!(self.failed_name_changes > seeds / 20, "and changes of names: {self:?}");
@@ -57,8 +55,7 @@ impl IoFaultReport {
         assert!(self.waiting_elections > seeds, "and so did elections: {self:?}");
         assert!(self.used_reserves > seeds / 4, "reserves were released: {self:?}");
         assert!(self.delayed_writes > 0, "writes waited at a full leader: {self:?}");
-        let has_rejected = self.rejected_writes > 0 || further.any(|it| it.rejected_writes > 0);
-        assert!(has_rejected, "and were rejected there: {self:?}");
+        assert!(self.rejected_writes > 0, "and were rejected there: {self:?}");
     }
 }
 
@@ -73,12 +70,14 @@ impl Sim {
         let is_everywhere = fault.is_full_disk() && self.rng.below(3) == 0;
         let running: Vec<usize> = (0..self.nodes.len()).filter(|it| self.is_running(*it)).collect();
         let chosen = self.rng.index(running.len().max(1));
+        // A full leader rejects writes only once it has found that no voter can take over.
+        let least = if is_everywhere && self.rng.below(2) == 0 { 2_000_000 } else { 20_000 };
         for (place, node) in running.into_iter().enumerate() {
             if is_everywhere || place == chosen {
                 let disk = self.nodes[node].disk.clone();
                 disk.begin_fault(self.survivable(fault, node), self.rng.below(16));
                 let longest = if self.rng.below(2) == 0 { 200_000 } else { 2_000_000 };
-                let length = 20_000 + self.rng.below(longest);
+                let length = least + self.rng.below(longest);
                 self.later(length, Happening::EndIoFault { disk });
             }
         }

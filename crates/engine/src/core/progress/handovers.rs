@@ -2,9 +2,8 @@
 
 use super::cooldown::Cooldown;
 use super::time::TickingTime;
-use crate::core::leadership::Cause;
 use raft::types::{NodeId, Term};
-use wire::{Handover, Report, Resource};
+use wire::{Handover, Report};
 
 /// For how long a leader whose entries did not arrive is the last choice as a target.
 const BAD_LINKS_US: u64 = 600_000_000;
@@ -19,29 +18,20 @@ pub(super) struct PastHandovers {
 }
 
 impl PastHandovers {
-    /// Records this leader's handover. `chosen` is the target, and the term in which it would lead.
-    pub(super) fn record(
-        &mut self,
-        cause: Cause,
-        term: Term,
-        chosen: (Term, NodeId),
-        time: TickingTime,
-        mono_us: u64,
-    ) {
-        match cause {
-            Cause::Operator => self.chosen = Some(chosen),
-            Cause::Stalled(Resource::Link) => {
-                self.bad_links_until_us = time.now_us() + BAD_LINKS_US;
-            }
-            Cause::Stalled(Resource::Log) | Cause::Slow => {
-                if self.cooldown.allows_handover(mono_us) {
-                    self.cooldown.spend(term, mono_us);
-                }
-            }
-            Cause::Stopping
-            | Cause::DiskFull
-            | Cause::Displaced
-            | Cause::Stalled(Resource::Database) => {}
+    /// Records that an operator has chosen `leader` for `term`.
+    pub(super) fn record_choice(&mut self, term: Term, leader: NodeId) {
+        self.chosen = Some((term, leader));
+    }
+
+    /// Records that this node resigns because its entries do not arrive.
+    pub(super) fn record_bad_links(&mut self, time: TickingTime) {
+        self.bad_links_until_us = time.now_us() + BAD_LINKS_US;
+    }
+
+    /// Records that the leader of `term` goes although it could have continued.
+    pub(super) fn record_voluntary(&mut self, term: Term, mono_us: u64) {
+        if self.cooldown.allows_handover(mono_us) {
+            self.cooldown.spend(term, mono_us);
         }
     }
 

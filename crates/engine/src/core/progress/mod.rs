@@ -170,9 +170,19 @@ impl<W> Core<W> {
     /// Records what later reports must say about a handover.
     pub(super) fn note_handover(&mut self, cause: Cause, to: NodeId) {
         let term = self.raft.term();
-        let leads_in = if to == self.us.node { term } else { term.next() };
-        let time = self.monitor.time;
-        self.monitor.handovers.record(cause, term, (leads_in, to), time, self.now.mono_us);
+        let handovers = &mut self.monitor.handovers;
+        match cause {
+            Cause::Operator if to == self.us.node => handovers.record_choice(term, to),
+            Cause::Operator => handovers.record_choice(term.next(), to),
+            Cause::Stalled(Resource::Link) => handovers.record_bad_links(self.monitor.time),
+            Cause::Stalled(Resource::Log) | Cause::Slow => {
+                handovers.record_voluntary(term, self.now.mono_us)
+            }
+            Cause::Stopping
+            | Cause::DiskFull
+            | Cause::Displaced
+            | Cause::Stalled(Resource::Database) => {}
+        }
     }
 }
 

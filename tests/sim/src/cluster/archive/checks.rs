@@ -173,7 +173,7 @@ impl Sim {
         let Some(began) = route.checked_us else { return };
         self.count("deletions");
         if self.surprises_slower_leader(route, names) {
-            self.count("deletions under a successor with a slow clock");
+            self.count("deletions under a next leader with a slow clock");
         }
         self.archive.volume(&route.url, route.mount);
         let volume = &self.archive.volumes[&(route.url.clone(), route.mount)];

@@ -67,7 +67,7 @@ fn with_transfers(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
 /// the oracle rejects every loss event.
 #[test]
 fn pruned_backups_are_not_reported_as_lost() {
-    first_seeds_with(5, "deletions under a successor with a slow clock", |seed| {
+    first_seeds_with(5, "deletions under a next leader with a slow clock", |seed| {
         let mut sim = with_stable_leader(seed, 2, |it| {
             (it.late_deletions, it.timing.retention) = (true, 1_000);
         });

@@ -147,7 +147,8 @@ impl Sim {
         let it = &self.nodes[node];
         let is_current = it.core.as_ref().is_some_and(|it| it.raft().membership() == self.ruling());
         if is_current && self.may_lose_a_copy() {
-            self.pair.images[node] = Some((it.disk.image(Survival::None), self.configs.len()));
+            self.pair.images[node] =
+                Some((self.nodes[node].disk.image(Survival::None), self.configs.len()));
         }
     }
 
