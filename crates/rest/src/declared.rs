@@ -7,47 +7,52 @@ use axum::routing::MethodFilter;
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::{HttpMethod, OpenApi, PathItem, Paths, RefOr, Schema};
 use utoipa_axum::PathItemExt as _;
-use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers::Rejections;
 use mmapd_http::connection::Shortcuts;
 use mmapd_http::request::policy::{Audience, PeerPort, Policy};
-use mmapd_http::request::routing::{BoxHandler, RequestState, layered_with};
+use mmapd_http::request::routing::{BoxHandler, layered_with};
 use service::RequestContext;
 
 /// The parameters of a path that may have any bytes, also a `/`.
 const NAMES: [&str; 2] = ["{key}", "{name}"];
 
 /// Declares the handlers of one path.
+///
+/// It takes only the descriptions from `utoipa_axum`. The whole of that macro also builds a router,
+/// which would be compiled for each handler and never used.
 macro_rules! routes {
     ($($handler:path),+) => {
         $crate::declared::Operations::default()$(
-            .with(utoipa_axum::routes!($handler), mmapd_http::request::routing::BoxHandler::new($handler))
+            .with(
+                |mut schemas| (utoipa_axum::routes!(@resolve_types $handler : schemas), schemas),
+                mmapd_http::request::routing::BoxHandler::new($handler),
+            )
         )+
     };
 }
 pub(crate) use routes;
 
+type Schemas = Vec<(String, RefOr<Schema>)>;
+/// Returns a handler's path, operation and methods, and adds the schemas that they refer to.
+type Describe = fn(Schemas) -> ((String, Operation, Vec<HttpMethod>), Schemas);
+
 /// The handlers of one path, and their descriptions.
 #[derive(Default)]
 pub(crate) struct Operations {
-    schemas: Vec<(String, RefOr<Schema>)>,
+    schemas: Schemas,
     paths: Paths,
     handlers: Vec<(MethodFilter, BoxHandler)>,
 }
 
 impl Operations {
-    pub(crate) fn with(
-        mut self,
-        (schemas, paths, _): UtoipaMethodRouter<RequestState>,
-        handler: BoxHandler,
-    ) -> Self {
-        let item = paths.paths.values().next().expect("a handler has a path");
-        let described = operations(item).filter(|(_, operation)| operation.is_some());
-        let methods = described.map(|(method, _)| method.to_method_filter());
-        self.handlers.push((methods.reduce(MethodFilter::or).expect("and a method"), handler));
-        self.schemas.extend(schemas);
-        self.paths.merge(paths);
+    #[inline(never)] // or all descriptions become one function, which takes long to optimise
+    pub(crate) fn with(mut self, describe: Describe, handler: BoxHandler) -> Self {
+        let ((path, operation, methods), schemas) = describe(self.schemas);
+        let filter = methods.iter().map(HttpMethod::to_method_filter).reduce(MethodFilter::or);
+        self.handlers.push((filter.expect("a handler has a method"), handler));
+        self.schemas = schemas;
+        self.paths.add_path_operation(path, methods, operation);
         self
     }
 }
