@@ -1119,7 +1119,8 @@ impl Sim {
             Happening::Upgrade => self.change_program(),
             Happening::StepDown => self.step_down(),
             Happening::Exit { node, lifetime } => {
-                if self.chaos && self.lives(node, lifetime) {
+                // A pair tolerates no failure while one of its nodes is stopping.
+                if (self.chaos || self.plan.pair.is_some()) && self.lives(node, lifetime) {
                     self.kill(node)
                 } else {
                     Ok(())

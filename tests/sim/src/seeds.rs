@@ -46,7 +46,7 @@ fn no_seed_breaks_a_promise_of_the_archive() {
 }
 
 #[test]
-fn no_seed_stops_a_pair_or_loses_its_writes() {
+fn no_seed_defeats_a_pair() {
     if let Some((seeds, total)) = run_selected(Plan::pair, PAIR_SEEDS) {
         total.pair.assert_exercised(seeds);
     }

@@ -59,6 +59,9 @@ impl Plan {
         plan.chaos_us = 30_000_000;
         plan.clients = plan.clients.min(3);
         plan.absent_from_us = None;
+        if rng.below(3) > 0 {
+            plan.batch_bytes = 64 << 10;
+        }
         // These need three voters.
         plan.wipes = false;
         plan.set_backs = false;

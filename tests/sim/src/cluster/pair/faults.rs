@@ -163,11 +163,8 @@ impl Sim {
     /// Ends a node's process, and starts it again on its older image.
     pub(super) fn roll_back(&mut self, node: usize) {
         let Some((disk, configs)) = self.pair.images[node].take() else { return };
-        let has_new_config = self
-            .nodes
-            .iter()
-            .filter(|it| it.present)
-            .any(|it| it.config.as_ref().is_none_or(|config| config != self.ruling()));
+        let mut voters = self.ruling().voters.iter().map(|id| &self.nodes[node_of(id.0)]);
+        let has_new_config = voters.any(|it| it.config.as_ref() != Some(self.ruling()));
         let it = &self.nodes[node];
         if it.core.is_none()
             || configs != self.configs.len()

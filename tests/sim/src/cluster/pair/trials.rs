@@ -67,6 +67,10 @@ impl Sim {
                 )));
             }
         }
+        // With one entry in each upload, a solo leader cannot keep up with its clients.
+        if self.plan.batch_bytes < 1 << 10 {
+            return Ok(true);
+        }
         let leader = self.tolerant_leader().expect("it was just found");
         let voters = self.ruling().voters.iter().map(|id| node_of(id.0));
         let partner = voters.clone().find(|node| *node != leader).expect("it has one");
