@@ -291,23 +291,21 @@ pub(crate) fn archiving(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Pla
 
 /// A short plan for a pair, with only the kinds of trouble that `select` turns on.
 fn pairing(seed: u64, select: impl FnOnce(&mut PairPlan)) -> Plan {
-    let mut pair = PairPlan {
-        failures: 20,
-        outages: false,
-        losses: false,
-        rollbacks: false,
-        kept: 1,
-        every_us: 1_500_000,
-    };
+    let mut pair = PairPlan { failures: 20, kept: 1, every_us: 1_500_000, ..PairPlan::default() };
     select(&mut pair);
-    let mut plan =
-        Plan { pair: Some(pair), chaos_us: 15_000_000, interlude: None, ..Plan::pair(seed) };
+    let chaos_us = if pair.trial.is_some() { 1_900_000 } else { 15_000_000 };
+    let mut plan = Plan { pair: Some(pair), chaos_us, interlude: None, ..Plan::pair(seed) };
+    plan.batch_bytes = 64 << 10;
     plan.members = false;
     plan.rot = false;
     plan.io_faults = false;
     plan.commands = false;
     plan.revocations = false;
     plan
+}
+
+fn pair_in_trial(seed: u64, trial: &'static str) -> Plan {
+    pairing(seed, |it| it.trial = Some(trial))
 }
 
 /// A plan in which this bug can show.
@@ -396,26 +394,29 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             plan = archiving(seed, |it| (it.losses, it.retried_fulls) = (true, true));
             plan.clients = 0;
         }
-        "witness_append_not_compared"
-        | "witness_append_not_listed"
-        | "witness_commit_without_upload"
+        "witness_commit_without_upload"
         | "witness_last_not_on_partner"
         | "witness_newest_pruned"
         | "witness_paired_while_solo"
-        | "witness_upload_lowers_last"
-        | "witness_vote_keeps_last"
-        | "witness_votes_against_solo" => plan = pairing(seed, |_| {}),
-        "witness_pairing_ignores_last"
-        | "witness_pairing_ignores_term"
-        | "witness_pairing_too_early"
         | "witness_unpaired_after_election"
-        | "witness_unpaired_after_restart"
-        | "witness_votes_for_restarted"
-        | "witness_votes_without_last" => plan = pairing(seed, |it| it.rollbacks = true),
-        "witness_refilled" | "witness_vote_without_marker" | "witness_votes_when_lost" => {
-            plan = pairing(seed, |it| it.losses = true);
-        }
+        | "witness_vote_keeps_last" => plan = pairing(seed, |_| {}),
+        "witness_upload_lowers_last" => plan = Plan { batch_bytes: 600, ..pairing(seed, |_| {}) },
         "witness_removed_with_partner" => plan = Plan { members: true, ..pairing(seed, |_| {}) },
+        "witness_append_not_compared" => plan = pair_in_trial(seed, "revoked solo leaders"),
+        "witness_append_not_listed" => plan = pair_in_trial(seed, "votes delayed beyond pruning"),
+        "witness_pairing_ignores_last"
+        | "witness_unpaired_after_restart"
+        | "witness_votes_without_last" => {
+            plan = pair_in_trial(seed, "forgotten commits");
+        }
+        "witness_pairing_ignores_term" => plan = pair_in_trial(seed, "forgotten votes"),
+        "witness_pairing_too_early" => plan = pair_in_trial(seed, "handovers to a stalled partner"),
+        "witness_refilled" => plan = pair_in_trial(seed, "lost witnesses"),
+        "witness_vote_without_marker" | "witness_votes_when_lost" => {
+            plan = pair_in_trial(seed, "buckets emptied during a vote");
+        }
+        "witness_votes_against_solo" => plan = pair_in_trial(seed, "links cut during a probation"),
+        "witness_votes_for_restarted" => plan = pair_in_trial(seed, "old images without a partner"),
         _ => panic!("no plan for {bug}"),
     }
     plan

@@ -133,7 +133,7 @@ impl Cluster {
                 drop(host.sync(io, &mut sent));
                 self.syncing.retain(|other| *other != id);
             }
-            Event::PeerGone(peer) => drop(host.step(Input::LeaderGone { peer }, &[], &mut sent)),
+            Event::LeaderGone(peer) => drop(host.step(Input::LeaderGone { peer }, &[], &mut sent)),
         }
         self.carry_out(id, sent);
     }
@@ -220,7 +220,7 @@ impl Cluster {
         for id in Vec::from_iter(self.hosts.keys().copied().filter(|_| is_noticed)) {
             // After its last packet, and after an attempt to connect.
             let time = self.now + 3 * self.conditions.round_trip / 2 + self.rng.below(8);
-            self.at(time, id, Event::PeerGone(leader));
+            self.at(time, id, Event::LeaderGone(leader));
         }
     }
 

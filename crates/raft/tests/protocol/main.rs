@@ -28,3 +28,4 @@ mod paper;
 mod questions;
 mod random;
 mod scripts;
+mod witness;

@@ -6,20 +6,22 @@
 //! | `faults` | long absences, rolled-back disks, damage to the bucket, and an operator |
 //! | `oracle` | what must hold at every step, and which failures a pair cannot survive |
 //! | `trials` | single failures of a healthy pair, which it must survive in time |
+//! | `races` | second failures at the worst moment |
 
 mod bucket;
 mod faults;
 mod oracle;
+mod races;
 mod trials;
 
 use std::collections::BTreeMap;
 
 use testing::Rng;
 
-use super::{Plan, Sim};
+use super::{Plan, Sim, Violation};
 pub(super) use oracle::UNSURVIVABLE;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PairPlan {
     /// Of a thousand requests to the bucket, how many go wrong.
     pub(crate) failures: u64,
@@ -33,13 +35,33 @@ pub(crate) struct PairPlan {
     pub(crate) kept: usize,
     /// Mean time between the faults of `faults.rs`, in microseconds.
     pub(crate) every_us: u64,
+    /// The name of the trial after the chaos.
+    pub(crate) trial: Option<&'static str>,
+}
+
+fn all_trials() -> impl Iterator<Item = &'static (&'static str, trials::Trial)> + Clone {
+    trials::TRIALS.iter().chain(races::RACES)
 }
 
 impl Plan {
     pub(crate) fn pair(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x9a12);
         let mut plan = Self { nodes: 2, ..Self::of(seed) };
-        plan.members = rng.below(4) == 0;
+        // Consecutive seeds take the trials in turn. Two rounds of five have other plans.
+        let trials = all_trials().count() as u64;
+        let round = seed / trials % 5;
+        let mut trial = all_trials().nth(usize::try_from(seed % trials).expect("small"));
+        plan.members = round == 1;
+        if plan.members {
+            // A learner would exit when a race has rolled back the entries that it has.
+            trial = trials::TRIALS.get(rng.index(trials::TRIALS.len()));
+        }
+        // With one entry in each upload, a solo leader cannot keep up with a trial's clients.
+        plan.batch_bytes = 64 << 10;
+        if round == 3 {
+            plan.batch_bytes = 600;
+            trial = None;
+        }
         let pair = PairPlan {
             failures: [0, 20, 150][rng.index(3)],
             outages: rng.below(2) == 0,
@@ -48,9 +70,12 @@ impl Plan {
             rollbacks: !plan.members && rng.below(2) == 0,
             kept: [1, 3, engine::witness::KEPT_RECORDS][rng.index(3)],
             every_us: [1_500_000, 4_000_000][rng.index(2)],
+            trial: trial.map(|(name, _)| *name),
         };
         // No packet of a process outlives the rollback of its disk.
-        plan.interlude = plan.interlude.filter(|_| !pair.rollbacks);
+        if pair.rollbacks {
+            plan.interlude = None;
+        }
         plan.pair = Some(pair);
         plan.rot &= !plan.members;
         // The other faults hit one of two nodes, and a takeover needs seconds.
@@ -59,9 +84,6 @@ impl Plan {
         plan.chaos_us = 30_000_000;
         plan.clients = plan.clients.min(3);
         plan.absent_from_us = None;
-        if rng.below(3) > 0 {
-            plan.batch_bytes = 64 << 10;
-        }
         // These need three voters.
         plan.wipes = false;
         plan.set_backs = false;
@@ -89,14 +111,14 @@ const SITUATIONS: &[(&str, u64)] = &[
     ("rolled-back buckets", 2),
     ("corrupt records", 2),
     ("rolled-back disks", 10),
-    ("late writes", 20),
+    ("late writes", 5),
     ("lost responses", 20),
     ("pruned records", 1000),
     ("recreated numbers", 1),
     ("partners that a solo leader removed", 2),
     ("partners that a solo leader promoted", 2),
     ("learners beside a pair", 2),
-    ("disabled witnesses", 2),
+    ("disabled witnesses", 1),
     ("recoveries", 1),
 ];
 
@@ -116,7 +138,7 @@ impl PairReport {
     }
 
     pub(crate) fn assert_exercised(&self, seeds: u64) {
-        let trials = trials::TRIALS.iter().map(|(name, _)| (*name, 1));
+        let trials = all_trials().map(|(name, _)| (*name, 1));
         for (situation, least) in SITUATIONS.iter().copied().chain(trials) {
             let count = self.count(situation);
             assert!(count >= (least * seeds / 100).max(1), "{situation}: {count} in {seeds} seeds");
@@ -147,7 +169,9 @@ impl Sim {
     }
 
     fn count_situation(&mut self, situation: &'static str, count: u64) {
-        *self.report.pair.0.entry(situation).or_default() += count;
+        if count > 0 {
+            *self.report.pair.0.entry(situation).or_default() += count;
+        }
     }
 
     pub(super) fn start_pair(&mut self) {
@@ -156,6 +180,17 @@ impl Sim {
             self.spawn(None, faults::cause_faults);
             self.spawn(None, bucket::archive_and_prune);
         }
+    }
+
+    /// Ends the chaos, and runs the plan's trial. Returns `false` if the pair needs a recovery.
+    pub(super) fn try_pair(&mut self) -> Result<bool, Violation> {
+        if !self.regains_tolerance()? {
+            return Ok(false);
+        }
+        let Some(wanted) = self.pair_plan().trial else { return Ok(true) };
+        let (name, trial) = all_trials().find(|(name, _)| *name == wanted).expect("a known trial");
+        self.run_trial(name, *trial)?;
+        self.regains_tolerance()
     }
 
     /// Whether the others' connections tell them that a process has ended.

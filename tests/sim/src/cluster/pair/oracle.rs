@@ -2,6 +2,7 @@
 //!
 //! - Each commit has two copies: on both nodes, or on one and in the bucket.
 //! - The witness is a voter like any other: its term and its log never go back, and a solo leader has its vote.
+//! - While a leader is solo, the witness names nobody else.
 //! - Whichever process the witness would elect has every committed entry.
 //! - A reported tolerance of one failure is true.
 //!
@@ -158,6 +159,15 @@ impl Sim {
                 "the witness goes back from {previous:?} to {record:?}"
             )));
         }
+        if let Holder::Solo(solo) = previous.holder
+            && ![previous.holder, Holder::Nobody].contains(&record.holder)
+            && self.running(solo).is_some_and(|it| it.raft().standing() == Some(Standing::Solo))
+        {
+            return Err(Violation(format!(
+                "{} confirms reads alone despite {record:?}",
+                solo.node
+            )));
+        }
         let keeps_last = record.entries.is_some_and(|(_, end)| end < record.last.id.index);
         self.count_situation("uploads that keep the last entry", keeps_last.into());
         Ok(())
@@ -259,12 +269,17 @@ impl Sim {
         self.ruling().voters.iter().filter_map(|id| self.nodes[node_of(id.0)].core.as_ref())
     }
 
-    /// Whether two running nodes cannot serve after a second failure, because neither can show that
-    /// its log is complete.
+    /// Whether the running nodes cannot serve after a second failure, because none can show that its
+    /// log is complete.
     pub(super) fn needs_recovery(&self) -> bool {
-        let Some((record, _)) = self.sequence().and_then(|it| it.appended.last()) else {
-            return false;
-        };
+        let Some(sequence) = self.sequence() else { return false };
+        let Some((record, _)) = sequence.appended.last() else { return false };
+        // After the removal of its partner, a node and the witness are the only two voters.
+        let is_last_node =
+            |core: &Core<Wait>| core.raft().membership().voters == [core.raft().id()];
+        if sequence.intact_record().is_none() && self.voter_cores().any(is_last_node) {
+            return self.leader().is_none();
+        }
         let is_granted = |core: &Core<Wait>| {
             let process = core.process();
             let is_named = match record.holder {

@@ -12,13 +12,13 @@ use super::bucket::SimStore;
 use crate::cluster::members::SLOTS;
 use crate::cluster::{Sim, Violation, checks, node_of};
 
-const SECOND_US: u64 = 1_000_000;
+pub(super) const SECOND_US: u64 = 1_000_000;
 const STEP_US: u64 = 50_000;
 /// The longest probation, and the time to catch up and to replace a lost witness.
 const RECOVERY_US: u64 = 90 * SECOND_US;
 
 /// It gets the leader and its partner.
-type Trial = fn(&mut Sim, usize, usize) -> Result<(), Violation>;
+pub(super) type Trial = fn(&mut Sim, usize, usize) -> Result<(), Violation>;
 
 pub(super) const TRIALS: &[(&str, Trial)] = &[
     ("killed leaders", |sim, leader, _| sim.kill_and_return(leader, true, SECOND_US)),
@@ -37,13 +37,13 @@ pub(super) const TRIALS: &[(&str, Trial)] = &[
     ("revoked solo leaders", Sim::revoke_solo_leader),
 ];
 
-fn require(is_true: bool, what: &str) -> Result<(), Violation> {
+pub(super) fn require(is_true: bool, what: &str) -> Result<(), Violation> {
     if is_true { Ok(()) } else { Err(Violation(what.into())) }
 }
 
 impl Sim {
     /// Returns `false` if the pair needs a recovery, which would then find every entry.
-    pub(in crate::cluster) fn try_pair(&mut self) -> Result<bool, Violation> {
+    pub(super) fn regains_tolerance(&mut self) -> Result<bool, Violation> {
         self.pair.bucket.outages_us.fill(0);
         let (deadline, mut stuck_us) = (self.now + RECOVERY_US, 0);
         // A healthy pair stays healthy once the faults' last effects have passed.
@@ -51,35 +51,29 @@ impl Sim {
         while tolerant_us < 3 * SECOND_US {
             self.heal_all()?;
             self.run_until(self.now + 10 * STEP_US)?;
-            let is_intact = self.sequence().is_some_and(|it| it.intact_record().is_some());
-            let has_two_copies = is_intact && self.may_lose_a_copy();
-            let is_tolerant = has_two_copies && self.tolerant_leader().is_some();
+            let is_tolerant = self.may_lose_a_copy() && self.tolerant_leader().is_some();
             tolerant_us = if is_tolerant { tolerant_us + 10 * STEP_US } else { 0 };
             stuck_us = if self.needs_recovery() { stuck_us + 10 * STEP_US } else { 0 };
             if stuck_us >= 15 * SECOND_US {
                 self.note_situation("recoveries");
-                return self.check_recovery(&[0, 1]).map(|()| false);
+                return self.check_recovery(&Vec::from_iter(0..SLOTS)).map(|()| false);
             }
             if self.now >= deadline {
-                return Err(Violation(format!(
-                    "a healed pair tolerates nothing: {}",
-                    self.picture()
-                )));
+                let why = format!("a healed pair tolerates nothing: {}", self.picture());
+                return Err(Violation(why));
             }
         }
-        // With one entry in each upload, a solo leader cannot keep up with its clients.
-        if self.plan.batch_bytes < 1 << 10 {
-            return Ok(true);
-        }
-        let leader = self.tolerant_leader().expect("it was just found");
-        let voters = self.ruling().voters.iter().map(|id| node_of(id.0));
-        let partner = voters.clone().find(|node| *node != leader).expect("it has one");
-        let (name, trial) = TRIALS[usize::try_from(self.plan.seed).expect("small") % TRIALS.len()];
+        Ok(true)
+    }
+
+    /// Runs a trial on a pair that tolerates a failure.
+    pub(super) fn run_trial(&mut self, name: &'static str, trial: Trial) -> Result<(), Violation> {
+        let leader = self.tolerant_leader().expect("it has regained its tolerance");
+        let mut voters = self.ruling().voters.iter().map(|id| node_of(id.0));
+        let partner = voters.find(|node| *node != leader).expect("it has one");
         self.note_situation(name);
         trial(self, leader, partner)
-            .and_then(|()| self.tolerates_within(RECOVERY_US))
-            .map_err(|Violation(why)| Violation(format!("{name}: {why}: {}", self.picture())))?;
-        Ok(true)
+            .map_err(|Violation(why)| Violation(format!("{name}: {why}: {}", self.picture())))
     }
 
     /// Clocks run up to 30 % slower.
@@ -109,7 +103,7 @@ impl Sim {
     }
 
     /// Requires that a write which is sent from now on succeeds, and then a read.
-    fn serves_within(&mut self, limit_us: u64) -> Result<(), Violation> {
+    pub(super) fn serves_within(&mut self, limit_us: u64) -> Result<(), Violation> {
         let has_served = Rc::new(Cell::new(false));
         self.holds_within(limit_us, "resuming writes", |sim| {
             let result = Rc::clone(&has_served);
@@ -145,13 +139,13 @@ impl Sim {
         Ok(response.take())
     }
 
-    fn take_down(&mut self, node: usize, is_noticed: bool) {
+    pub(super) fn take_down(&mut self, node: usize, is_noticed: bool) {
         self.pair.vanishes_until_us = self.now + u64::from(!is_noticed);
         self.dead.push(node);
         self.crash_for(node, 0);
     }
 
-    fn bring_back(&mut self) -> Result<(), Violation> {
+    pub(super) fn bring_back(&mut self) -> Result<(), Violation> {
         self.dead.clear();
         self.heal_all()
     }
@@ -169,8 +163,7 @@ impl Sim {
             sim.nodes[node].durable >= sim.committed
         })?;
         // The probation is longer if the chaos has taken the same process away before.
-        let is_first_loss =
-            !self.report.pair.0.contains_key("takeovers") || self.report.pair.0["takeovers"] == 1;
+        let is_first_loss = self.report.pair.count("takeovers") == 1;
         self.tolerates_within(if is_first_loss { 3 * SECOND_US } else { RECOVERY_US })
     }
 
