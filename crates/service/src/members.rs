@@ -66,6 +66,9 @@ fn describe(context: &RequestContext, change: &MemberChange) {
             ("admit only", ids.iter().map(|id| member(id, None, None)).collect())
         }
         MemberChange::Admit(it) => ("admit", vec![member(&NodeId(it.id), None, Some(&it.url))]),
+        MemberChange::SetWitness(id) => {
+            (if id.is_some() { "enable" } else { "disable" }, vec!["witness".into()])
+        }
     };
     audit::describe(context, action, || members.join(", "));
 }
@@ -99,6 +102,9 @@ pub(super) fn encode(change: &MemberChange, force: bool) -> Relay {
             Relay::new("POST", "/v1/cluster/admitted", &AdmittedIds { ids, only: true })
         }
         MemberChange::Admit(applicant) => Relay::new("POST", "/v1/raft/admit", &applicant),
+        MemberChange::SetWitness(id) => {
+            Relay::new(if id.is_some() { "PUT" } else { "DELETE" }, "/v1/cluster/witness", &())
+        }
     }
 }
 

@@ -36,8 +36,8 @@ pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
     OpenOptions, Outgoing, Parts, RENEWALS_MAX, RenewalBatch, Replaced, SnapshotTransfer,
-    Unavailable, WAYS_TO_UPGRADE, WriteError, count_voters, membership_of, node_ids, open,
-    peak_dirty_bytes,
+    Unavailable, WAYS_TO_UPGRADE, WitnessStatus, WriteError, count_voters, membership_of, node_ids,
+    open, peak_dirty_bytes,
 };
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
@@ -184,6 +184,7 @@ impl Node {
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
         let (scrubs, scrub_requests) = std::sync::mpsc::channel();
+        let (witness_sender, witness_jobs) = mpsc::unbounded_channel();
         let space = Arc::new(disk_space::DiskSpace::new(reserve));
         let scrubber = scrub::Scrubber {
             interval: config.storage.scrub_interval,
@@ -227,6 +228,7 @@ impl Node {
                 // Half of the machine's or container's memory, if the limit is automatic.
                 preloads: Preloads::new(config.available_memory() / 4 * 3),
                 archive_log,
+                witness_jobs: Some(witness_jobs).into(),
                 applied,
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),
@@ -295,6 +297,7 @@ impl Node {
             space: Arc::clone(&space),
             foreign_clusters,
             fatal: fatal_sender,
+            witness_jobs: witness_sender,
             scrubs,
             scrubbing: Arc::clone(&scrubber.busy),
         };

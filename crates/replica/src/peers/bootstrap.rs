@@ -37,6 +37,7 @@ pub enum Asked<T> {
 
 /// The leader's answer to an [`Applicant`].
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is only returned, once for each request")]
 pub enum JoinOutcome {
     /// Contains the cluster's id and members.
     Member(ClusterId, Membership),

@@ -5,6 +5,9 @@
 //! the end of a stream alone proves nothing. The protocol is notified only if the leader's address
 //! refuses connections. If the whole machine is down or cut off, there is no such refusal, and the
 //! election timeout decides.
+//!
+//! With a witness, each of the two nodes watches the other, even after a clean end of its stream. Neither
+//! commits without its partner until it has asked for the witness's vote.
 
 use std::time::Duration;
 
@@ -29,22 +32,29 @@ pub(super) struct LeaderProbe {
     handle: Handle,
     /// The peer that sends on the stream, once known.
     pub(super) from: Option<NodeId>,
+    /// The peer has ended the stream itself, so it has not crashed.
+    pub(super) has_ended_cleanly: bool,
 }
 
 impl LeaderProbe {
     pub(super) fn new(handle: Handle) -> Self {
-        Self { handle, from: None }
+        Self { handle, from: None, has_ended_cleanly: false }
+    }
+
+    /// The sender, if the protocol needs to know that it is gone.
+    fn watched(&self) -> Option<NodeId> {
+        let (peer, shared) = (self.from?, &self.handle.shared);
+        let status = shared.status.borrow();
+        let may_be_crashed_leader = status.leader == Some(peer.0) && !self.has_ended_cleanly;
+        let is_watched = may_be_crashed_leader || status.partner == Some(peer);
+        (is_watched && !*shared.stopping.borrow()).then_some(peer)
     }
 }
 
 impl Drop for LeaderProbe {
     fn drop(&mut self) {
-        let shared = &self.handle.shared;
-        let leader = shared.status.borrow().leader.map(NodeId);
-        if self.from.is_none() || self.from != leader || *shared.stopping.borrow() {
-            return;
-        }
-        let (Some(peer), Ok(runtime)) = (self.from, tokio::runtime::Handle::try_current()) else {
+        let (Some(peer), Ok(runtime)) = (self.watched(), tokio::runtime::Handle::try_current())
+        else {
             return;
         };
         let handle = self.handle.clone();
@@ -52,7 +62,11 @@ impl Drop for LeaderProbe {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;
                 if handle.shared.peers.is_refused(peer).await {
-                    telemetry::log!(INFO, %peer, "the leader's process is gone");
+                    if handle.status().partner == Some(peer) {
+                        telemetry::log!(INFO, %peer, "the other node's process is gone");
+                    } else {
+                        telemetry::log!(INFO, %peer, "the leader's process is gone");
+                    }
                     let gone = Task::Event(Event::PeerGone(peer));
                     drop(handle.shared.inbox.send(gone).await);
                     return;

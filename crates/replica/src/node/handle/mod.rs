@@ -16,6 +16,7 @@ pub(super) mod renewals;
 mod salvage;
 mod shutdown;
 pub(super) mod snapshot_receiver;
+mod witness;
 mod writes;
 
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStream;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 pub use handover::HandoverError;
@@ -88,6 +89,8 @@ pub(super) struct Shared {
     pub(super) page_readers: Arc<Semaphore>,
     pub(super) preloads: Arc<Preloads>,
     pub(super) archive_log: engine::ArchiveLog,
+    /// See [`Handle::take_witness_jobs`].
+    pub(super) witness_jobs: Mutex<Option<mpsc::UnboundedReceiver<engine::witness::Job>>>,
     /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,
     /// The highest revision in a leader's response. This replica may be behind it.

@@ -62,8 +62,7 @@ impl Handle {
                     return Err(PeerError::Malformed("the stream ended within a packet".into()));
                 }
                 Ok(None) => {
-                    // The stream ended cleanly, so the peer has not crashed.
-                    probe.from = None;
+                    probe.has_ended_cleanly = true;
                     return Ok(());
                 }
                 Err(_) => return Ok(()),

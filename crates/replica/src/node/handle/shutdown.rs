@@ -10,6 +10,7 @@ use crate::node::runtime::status::{RoleName, Status};
 use crate::node::runtime::task::Task;
 use crate::tasks;
 use engine::Event;
+use raft::Standing;
 use raft::types::NodeId;
 use state::Command;
 
@@ -23,6 +24,11 @@ const LAST_ENTRY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node with watches waits for the end of an election. Operators often transfer leadership just
 /// before a stop, and the new leader may still be connecting.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
+/// How long a leader waits for its successor. If the transfer fails, Raft aborts it and the other nodes
+/// elect a leader.
+const HANDOVER_WAIT: Duration = Duration::from_secs(2);
+/// How much longer it waits for the witness's record without which its partner cannot lead alone.
+const PAIRING_WAIT: Duration = Duration::from_secs(4);
 /// A draining node keeps its clients only while it applies the leader's changes within this time.
 const STALENESS_MAX: Duration = Duration::from_secs(1);
 
@@ -153,14 +159,25 @@ impl Handle {
         }
         let mut status = self.shared.status.clone();
         let alone = |status: &Arc<Status>| status.members.iter().filter(|m| m.voter).count() < 2;
-        let handed_over = status.wait_for(|status| {
+        let is_over = |status: &Arc<Status>| {
             let another = status.role != RoleName::Leader && (!led || status.leader.is_some());
             another || alone(status)
-        });
-        // If the transfer fails, Raft aborts it and the other nodes elect a leader.
-        let outcome = tokio::time::timeout(Duration::from_secs(2), handed_over).await;
-        if led && outcome.is_ok_and(|status| status.is_ok_and(|status| !alone(&status))) {
+        };
+        drop(tokio::time::timeout(HANDOVER_WAIT, status.wait_for(is_over)).await);
+        let paired = status.wait_for(|status| is_over(status) || !awaits_paired_record(status));
+        drop(tokio::time::timeout(PAIRING_WAIT, paired).await);
+        let last = Arc::clone(&status.borrow());
+        if led && is_over(&last) && !alone(&last) {
             tokio::time::sleep(LEADER_SPREAD).await;
         }
     }
+}
+
+/// Whether this node leads with a partner that the witness would not elect yet. A stopping leader stays solo
+/// only if its partner does not respond.
+fn awaits_paired_record(status: &Status) -> bool {
+    status.witness.as_ref().is_some_and(|witness| {
+        matches!(witness.standing, Some(Standing::Pairing | Standing::Paired))
+            && !witness.names_both
+    })
 }

@@ -12,7 +12,7 @@ use crate::node::clock::wall_ms;
 use crate::peers::{Lost, Peers};
 use engine::{
     APPLY_LAG_MAX, Alarm, Answer, Core, DefragError, Event, Measured, Refusal, Replaced,
-    SlowLeader, Stall, Stalled, WriteError,
+    SlowLeader, Stall, Stalled, WitnessStatus, WriteError,
 };
 use raft::types::{ClusterId, Membership, NodeId};
 use raft::{Raft, RoleKind, WaitsFor};
@@ -129,6 +129,10 @@ pub struct Status {
     /// Members that this node cannot reach.
     pub silent: Vec<u64>,
     pub slow_leader: Option<SlowLeader>,
+    /// `None` if the cluster has no witness.
+    pub witness: Option<WitnessStatus>,
+    /// The other voting node, if this node votes in a cluster with a witness.
+    pub(crate) partner: Option<NodeId>,
     /// When this status was made.
     made_at: Option<Instant>,
 }
@@ -481,6 +485,8 @@ impl MetricsRecorder {
             members,
             silent: core.silent().map(|id| id.0).collect(),
             slow_leader: core.slow_leader(),
+            witness: core.witness_status(),
+            partner: raft.partner(),
             made_at: Some(Instant::now()),
         }
     }

@@ -130,6 +130,7 @@ pub(crate) struct Context {
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) foreign_clusters: Arc<ForeignClusters>,
     pub(crate) fatal: FatalSender,
+    pub(crate) witness_jobs: mpsc::UnboundedSender<engine::witness::Job>,
     pub(crate) scrubs: std_mpsc::Sender<ScrubRequest>,
     /// Whether the scrubber is reading the disk.
     pub(crate) scrubbing: Arc<AtomicBool>,
@@ -565,6 +566,9 @@ impl NodeLoop {
         // If a worker thread has ended, it has reported why, and the process is about to end.
         if let Some(job) = actions.sync.take() {
             drop(self.syncs.send(Work::Job(job)));
+        }
+        if let Some(job) = actions.witness.take() {
+            drop(self.context.witness_jobs.send(job));
         }
         for packet in actions.packets.drain(..) {
             self.context.peers.send(packet.to, packet.channel, packet.head, packet.frames);
