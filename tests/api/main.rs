@@ -17,3 +17,4 @@ mod openapi;
 mod overload;
 mod tls;
 mod transcripts;
+mod witness;

@@ -59,6 +59,11 @@ pub(crate) fn default_timeouts() {
     TIMING.set(Timing::Defaults);
 }
 
+/// Gives a member of a cluster that runs in this process the test's timeouts.
+pub(crate) fn apply_timeouts(config: &mut Config) {
+    Timing::of_this_test().apply(config);
+}
+
 impl Timing {
     pub(super) fn of_this_test() -> Self {
         TIMING.get()

@@ -1,5 +1,5 @@
 //! The objects below one prefix, in a directory or a cloud. An operation fails once it has made
-//! no progress for 30 s, however large its object is.
+//! no progress for 30 s, or 2 s for the witness, however large its object is.
 //!
 //! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
 //! reuse large blocks that another thread has freed, so memory would grow with the backup.
@@ -27,7 +27,7 @@ pub(crate) fn runtime() -> &'static Runtime {
     })
 }
 
-/// All methods but [`Self::fetch`] block.
+/// The methods that are not `async` block.
 #[derive(Clone, Debug)]
 pub(crate) struct Bucket {
     pub(crate) url: String,
@@ -44,7 +44,7 @@ impl Bucket {
     /// Contacts nothing and creates nothing.
     pub(crate) fn open(Destination { url, service }: Destination) -> Result<Self, Fault> {
         let store = match service {
-            Service::Directory(path) => Store::Directory(Directory(path)),
+            Service::Directory(path) => Store::Directory(Directory::new(path)),
             Service::Cloud(access) => Store::Cloud(cloud::Prefix::open(*access)?),
         };
         Ok(Self { url, store })
@@ -52,7 +52,7 @@ impl Bucket {
 
     pub(crate) fn below(&self, name: &str) -> Self {
         let store = match &self.store {
-            Store::Directory(Directory(path)) => Store::Directory(Directory(path.join(name))),
+            Store::Directory(it) => Store::Directory(it.at(it.path.join(name))),
             Store::Cloud(prefix) => Store::Cloud(prefix.below(name)),
         };
         Self { url: format!("{}/{name}", self.url), store }
@@ -61,9 +61,7 @@ impl Bucket {
     /// The reverse of [`Self::below`].
     pub(crate) fn parent(&self) -> Self {
         let store = match &self.store {
-            Store::Directory(Directory(path)) => {
-                Store::Directory(Directory(store::disk::parent(path)))
-            }
+            Store::Directory(it) => Store::Directory(it.at(store::disk::parent(&it.path))),
             Store::Cloud(prefix) => Store::Cloud(prefix.parent()),
         };
         Self { url: self.url.rsplit_once('/').map_or(".", |(parent, _)| parent).into(), store }
@@ -193,7 +191,7 @@ impl Bucket {
 
     /// Removes a subdirectory and then the bucket's own directory, if they are empty.
     pub(crate) fn remove_empty(&self, directory: &str) {
-        if let Store::Directory(Directory(path)) = &self.store {
+        if let Store::Directory(Directory { path, .. }) = &self.store {
             drop(std::fs::remove_dir(path.join(directory)));
             drop(std::fs::remove_dir(path));
         }
@@ -201,10 +199,60 @@ impl Bucket {
 
     /// Deletes the objects that exist.
     pub(crate) fn delete(&self, names: &[String]) -> Result<(), Fault> {
+        runtime().block_on(self.remove(names))
+    }
+
+    /// Like [`Self::delete`].
+    pub(crate) async fn remove(&self, names: &[String]) -> Result<(), Fault> {
         match &self.store {
-            Store::Directory(directory) => runtime().block_on(directory.delete(names)),
-            Store::Cloud(prefix) => runtime().block_on(prefix.delete(names)),
+            Store::Directory(directory) => directory.delete(names).await,
+            Store::Cloud(prefix) => prefix.delete(names).await,
         }
+    }
+}
+
+/// The witness's objects, whose names have no hash. If the bucket's own directory is missing, it is
+/// an error to create, read or list them.
+impl Bucket {
+    /// The same objects, with a short timeout and no retries. It shares no connection with `self`.
+    pub(crate) fn for_witness(self) -> Result<Self, Fault> {
+        let store = match self.store {
+            Store::Directory(directory) => Store::Directory(directory.for_witness()),
+            Store::Cloud(prefix) => Store::Cloud(prefix.for_witness()?),
+        };
+        Ok(Self { url: self.url, store })
+    }
+
+    /// Stores an object atomically, and fails if it exists.
+    pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
+        match &self.store {
+            Store::Directory(directory) => directory.put_new(name, content).await,
+            Store::Cloud(prefix) => prefix.put_new(name, content).await,
+        }
+    }
+
+    /// Reads an object, which is durable afterwards.
+    pub(crate) async fn fetch_unhashed(&self, name: &str) -> Result<Vec<u8>, Fault> {
+        match &self.store {
+            Store::Directory(directory) => directory.get_durable(name).await,
+            Store::Cloud(prefix) => prefix.get(name).await,
+        }
+    }
+
+    /// The first `limit` names below `directory` that `parse` accepts. `parse` must preserve their order.
+    pub(crate) async fn first_names<T: Ord + Send + 'static>(
+        &self,
+        directory: &str,
+        limit: usize,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, Fault> {
+        let mut names = match &self.store {
+            Store::Directory(root) => root.names(directory, parse).await?,
+            Store::Cloud(prefix) => prefix.names(directory, limit, parse).await?,
+        };
+        names.sort_unstable();
+        names.truncate(limit);
+        Ok(names)
     }
 }
 

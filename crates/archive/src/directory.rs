@@ -15,8 +15,10 @@ use bytes::Bytes;
 use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::umask;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
-use crate::limits::{STALL, buffer_for, time_to_drain};
+use crate::limits::{Purpose, buffer_for, time_to_drain};
 use archive_engine::Fault;
 use archive_engine::inventory::Listed;
 use files::Draft;
@@ -29,12 +31,19 @@ const FREE_BYTES: u64 = 1 << 30;
 const READ_BYTES: u64 = 256 << 10;
 /// Writes are synced, and report their progress, in steps of this size.
 const SYNC_BYTES: usize = 4 << 20;
+/// How many of the witness's operations may run or hang at once.
+const WITNESS_OPERATIONS: usize = 32;
 const SET_GROUP_ID: u32 = 0o2000;
 const GROUP_ALL: u32 = 0o070;
 const GROUP_READ_ONLY: u32 = 0o050;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Directory(pub(crate) PathBuf);
+pub(crate) struct Directory {
+    pub(crate) path: PathBuf,
+    stall: Duration,
+    /// Limits the operations, including those that were abandoned and still block a thread.
+    slots: Option<Arc<Semaphore>>,
+}
 
 /// Set by blocking work whenever it has completed a step.
 #[derive(Default)]
@@ -47,8 +56,22 @@ impl Progress {
 }
 
 impl Directory {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self { path, stall: Purpose::Backups.stall(), slots: None }
+    }
+
+    pub(crate) fn for_witness(&self) -> Self {
+        let slots = Some(Arc::new(Semaphore::new(WITNESS_OPERATIONS)));
+        Self { path: self.path.clone(), stall: Purpose::Witness.stall(), slots }
+    }
+
+    /// Another directory with the same limits.
+    pub(crate) fn at(&self, path: PathBuf) -> Self {
+        Self { path, stall: self.stall, slots: self.slots.clone() }
+    }
+
     pub(crate) async fn create(&self) -> Result<(), Fault> {
-        self.run("create", STALL, |root, _| {
+        self.run("create", self.stall, |root, _| {
             let missing: Vec<_> = root.ancestors().take_while(|it| !it.is_dir()).collect();
             missing.into_iter().rev().try_for_each(create_directory)
         })
@@ -56,28 +79,70 @@ impl Directory {
     }
 
     pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
-        let patience = STALL + time_to_drain(content.len().min(SYNC_BYTES));
+        self.store(name, content, |root, name, content, progress| {
+            check_space(root, content.len() as u64)?;
+            write(root, name, content, progress)?.replace()
+        })
+        .await
+    }
+
+    /// Fails if the object exists. It may use the space that [`Self::put`] keeps free.
+    pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
+        self.store(name, content, |root, name, content, progress| {
+            write(root, name, content, progress)?.publish_exclusively()
+        })
+        .await
+    }
+
+    async fn store(
+        &self,
+        name: &str,
+        content: &Bytes,
+        work: fn(&Path, &str, &[u8], &Progress) -> io::Result<()>,
+    ) -> Result<(), Fault> {
+        let patience = self.stall + time_to_drain(content.len().min(SYNC_BYTES));
         let name = name.to_owned();
         let content = content.clone();
         self.run("write to", patience, move |root, progress| {
-            write(root, &name, &content, progress).map_err(|error| match root.try_exists() {
-                Ok(false) => io::Error::other("the directory does not exist; is it mounted?"),
+            work(root, &name, &content, progress).map_err(|error| match root.try_exists() {
+                Ok(false) => missing_root(),
                 Ok(true) | Err(_) => error,
             })
         })
         .await
     }
 
+    /// Like [`Self::get`], but the result survives a power loss, even if the object's writer has failed
+    /// before it synced the name. A missing root is an error.
+    pub(crate) async fn get_durable(&self, name: &str) -> Result<Vec<u8>, Fault> {
+        let found = self.get(name).await;
+        let parent = match found {
+            Ok(_) => Some(store::disk::parent(&self.path.join(name))),
+            Err(Fault::Missing(_)) => None,
+            Err(_) => return found,
+        };
+        self.run("read", self.stall, |root, _| {
+            let Some(parent) = parent else { return check_root(root) };
+            match rustix::fs::fsync(File::open(parent)?) {
+                // A read-only file system has nothing to sync.
+                Ok(()) | Err(Errno::INVAL | Errno::ROFS) => Ok(()),
+                Err(errno) => Err(errno.into()),
+            }
+        })
+        .await?;
+        found
+    }
+
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
-        let object = Self(self.0.join(name));
-        let opened = object.run("read", STALL, |path, _| {
+        let object = self.at(self.path.join(name));
+        let opened = object.run("read", self.stall, |path, _| {
             let Some(file) = existing(File::open(path))? else { return Ok(None) };
             let metadata = file.metadata()?;
             Ok(metadata.is_file().then(|| file.take(metadata.len())))
         });
         let mut file = opened.await?.ok_or_else(|| Fault::Missing(name.into()))?;
         let mut content = buffer_for(name, file.limit())?;
-        let read = object.run("read", STALL, move |_, progress| {
+        let read = object.run("read", self.stall, move |_, progress| {
             while file.by_ref().take(READ_BYTES).read_to_end(&mut content)? > 0 {
                 progress.report();
             }
@@ -91,37 +156,46 @@ impl Directory {
         directory: &str,
         after: Option<&str>,
     ) -> Result<Vec<Listed>, Fault> {
-        let mut pending = vec![PathBuf::from(directory)];
+        let directory = PathBuf::from(directory);
         let after = after.unwrap_or_default().to_owned();
-        self.run("list", STALL, move |root, progress| {
+        self.run("list", self.stall, move |root, progress| {
             let mut listed = Vec::new();
-            while let Some(directory) = pending.pop() {
-                for entry in existing(fs::read_dir(root.join(&directory)))?.into_iter().flatten() {
-                    progress.report();
-                    let entry = entry?;
-                    let path = directory.join(entry.file_name());
-                    let Some(name) = path.to_str() else { continue };
-                    let is_wanted = *name > *after;
-                    if !is_wanted && entry.file_type().is_ok_and(|it| it.is_file()) {
-                        continue;
-                    }
-                    let Some(metadata) = existing(fs::metadata(entry.path()))? else { continue };
-                    if metadata.is_dir() {
-                        pending.push(path);
-                    } else if is_wanted && metadata.is_file() {
-                        let age = metadata.modified()?.duration_since(UNIX_EPOCH);
-                        let stored_ms = age.unwrap_or_default().as_millis().try_into().unwrap_or(0);
-                        listed.push(Listed { name: name.into(), bytes: metadata.len(), stored_ms });
-                    }
+            walk(root, directory, progress, |name| {
+                if *name > *after
+                    && let Some(metadata) = existing(fs::metadata(root.join(name)))?
+                {
+                    let age = metadata.modified()?.duration_since(UNIX_EPOCH);
+                    let stored_ms = age.unwrap_or_default().as_millis().try_into().unwrap_or(0);
+                    listed.push(Listed { name: name.into(), bytes: metadata.len(), stored_ms });
                 }
-            }
+                Ok(())
+            })?;
             Ok(listed)
         })
         .await
     }
 
+    /// The names below `directory` that `parse` accepts, in no order. A missing root is an error.
+    pub(crate) async fn names<T: Send + 'static>(
+        &self,
+        directory: &str,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, Fault> {
+        let directory = PathBuf::from(directory);
+        self.run("list", self.stall, move |root, progress| {
+            let mut names = Vec::new();
+            walk(root, directory, progress, |name| {
+                names.extend(parse(name));
+                Ok(())
+            })?;
+            check_root(root)?;
+            Ok(names)
+        })
+        .await
+    }
+
     pub(crate) async fn children(&self) -> Result<Vec<String>, Fault> {
-        self.run("list", STALL, |root, progress| {
+        self.run("list", self.stall, |root, progress| {
             let mut names = Vec::new();
             for entry in existing(fs::read_dir(root))?.into_iter().flatten() {
                 progress.report();
@@ -137,7 +211,7 @@ impl Directory {
 
     pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Fault> {
         let names = names.to_vec();
-        self.run("delete from", STALL, move |root, progress| {
+        self.run("delete from", self.stall, move |root, progress| {
             let paths: Vec<_> = names.iter().map(|name| root.join(name)).collect();
             for path in &paths {
                 existing(fs::remove_file(path))?;
@@ -161,22 +235,8 @@ impl Directory {
         patience: Duration,
         work: impl FnOnce(&Path, &Progress) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Fault> {
-        let progress = Arc::new(Progress::default());
-        let reported = Arc::clone(&progress);
-        let path = self.0.clone();
-        let mut done = std::pin::pin!(tasks::spawn_blocking(move || work(&path, &reported)));
-        let result = loop {
-            match tokio::time::timeout(patience, &mut done).await {
-                Ok(result) => break result.map_err(Fault::unavailable)?,
-                Err(_) if progress.0.swap(false, Ordering::Relaxed) => {}
-                Err(_) => {
-                    let seconds = patience.as_secs();
-                    break Err(io::Error::other(format!("it did not respond in {seconds}s")));
-                }
-            }
-        };
-        result.map_err(|error| {
-            let why = format!("cannot {verb} {}: {error}", self.0.display());
+        self.run_watched(patience, work).await.map_err(|error| {
+            let why = format!("cannot {verb} {}: {error}", self.path.display());
             match Errno::from_io_error(&error) {
                 Some(Errno::ACCESS | Errno::PERM) => Fault::Denied(format!(
                     "{why}; users with different IDs need a common group that owns the archive, \
@@ -189,6 +249,69 @@ impl Directory {
             }
         })
     }
+
+    async fn run_watched<T: Send + 'static>(
+        &self,
+        patience: Duration,
+        work: impl FnOnce(&Path, &Progress) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let stalled = || io::Error::other(format!("it did not respond in {}s", patience.as_secs()));
+        let mut slot = None;
+        if let Some(slots) = &self.slots {
+            let acquired = timeout(patience, Arc::clone(slots).acquire_owned()).await;
+            slot = Some(acquired.map_err(|_| stalled())?.expect("it is never closed"));
+        }
+        let progress = Arc::new(Progress::default());
+        let reported = Arc::clone(&progress);
+        let path = self.path.clone();
+        let mut done = std::pin::pin!(tasks::spawn_blocking(move || {
+            let _slot = slot;
+            work(&path, &reported)
+        }));
+        loop {
+            match timeout(patience, &mut done).await {
+                Ok(result) => return result.map_err(io::Error::other)?,
+                Err(_) if progress.0.swap(false, Ordering::Relaxed) => {}
+                Err(_) => return Err(stalled()),
+            }
+        }
+    }
+}
+
+fn check_root(root: &Path) -> io::Result<()> {
+    if root.try_exists()? { Ok(()) } else { Err(missing_root()) }
+}
+
+fn missing_root() -> io::Error {
+    io::Error::other("the directory does not exist; is it mounted?")
+}
+
+/// Calls `visit` with the name of each file below `directory`. It follows symbolic links.
+fn walk(
+    root: &Path,
+    directory: PathBuf,
+    progress: &Progress,
+    mut visit: impl FnMut(&str) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut pending = vec![directory];
+    while let Some(directory) = pending.pop() {
+        for entry in existing(fs::read_dir(root.join(&directory)))?.into_iter().flatten() {
+            progress.report();
+            let entry = entry?;
+            let path = directory.join(entry.file_name());
+            let Some(name) = path.to_str() else { continue };
+            let kind = match entry.file_type() {
+                Ok(kind) if !kind.is_symlink() => Some(kind),
+                Ok(_) | Err(_) => existing(fs::metadata(entry.path()))?.map(|it| it.file_type()),
+            };
+            if kind.is_some_and(|it| it.is_dir()) {
+                pending.push(path);
+            } else if kind.is_some_and(|it| it.is_file()) {
+                visit(name)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -198,10 +321,11 @@ fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Result<()> {
-    check_space(root, content.len() as u64)?;
+/// Writes and syncs the object under a temporary name.
+fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Result<Draft> {
     for (end, _) in name.match_indices('/') {
         create_directory(&root.join(&name[..end]))?;
+        progress.report();
     }
     let path = root.join(name);
     // A temporary name that began with the object's name would be listed as that object.
@@ -218,7 +342,10 @@ fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Re
         file.sync_all()?;
         progress.report();
     }
-    draft.replace()
+    if content.is_empty() {
+        file.sync_all()?;
+    }
+    Ok(draft)
 }
 
 /// Creates a directory durably, if it is missing. Its parent must exist.

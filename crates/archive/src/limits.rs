@@ -4,11 +4,30 @@ use std::time::Duration;
 
 use archive_engine::{Fault, layout};
 
-/// How long an operation may make no progress.
+/// How long an operation of a backup or a restore may make no progress.
 pub(crate) const STALL: Duration = Duration::from_secs(30);
+/// The same for the witness, for which clients may be waiting.
+const WITNESS_STALL: Duration = Duration::from_secs(2);
 /// The progress of bytes that wait in the kernel's buffers is invisible. They are assumed to drain
 /// at least this fast.
 const BUFFERED_BYTES_PER_SECOND: f64 = 32_768.0;
+
+/// Whose operations a directory or a connection serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Backups,
+    Witness,
+}
+
+impl Purpose {
+    /// How long an operation may make no progress.
+    pub(crate) fn stall(self) -> Duration {
+        match self {
+            Self::Backups => STALL,
+            Self::Witness => WITNESS_STALL,
+        }
+    }
+}
 
 /// How a restore divides its memory. The rest is for the object that is being decrypted,
 /// decompressed and applied, and for what the allocator retains.

@@ -73,9 +73,21 @@ impl Draft {
     /// # Errors
     /// `AlreadyExists`, or those of the file system.
     pub fn publish(self) -> io::Result<()> {
+        self.publish_or(publish_in_steps)
+    }
+
+    /// Like [`Self::publish`], for processes that race for one name: at most one succeeds.
+    ///
+    /// # Errors
+    /// Also fails on a file system that has neither an exclusive rename nor hard links.
+    pub fn publish_exclusively(self) -> io::Result<()> {
+        self.publish_or(|part, to| fs::hard_link(part, to))
+    }
+
+    fn publish_or(self, fallback: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
         match renameat_with(CWD, &self.part, CWD, &self.to, RenameFlags::NOREPLACE) {
             // The file system does not support a rename that fails for an existing file.
-            Err(errno) if UNSUPPORTED.contains(&errno) => publish_in_steps(&self.part, &self.to)?,
+            Err(errno) if UNSUPPORTED.contains(&errno) => fallback(&self.part, &self.to)?,
             renamed => renamed?,
         }
         self.sync_directory()

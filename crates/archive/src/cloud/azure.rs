@@ -10,7 +10,7 @@ use reqwest::{Method, Url};
 
 use super::access::{Access, Lookup, http_url, invalid, nonempty};
 use super::provider::{Client, Secret};
-use super::transport::{Transport, retries};
+use super::transport::Transport;
 use api::moment::parse_zoned;
 use api::text::bare;
 use archive_engine::Fault;
@@ -126,7 +126,7 @@ impl Options {
             .with_account(&self.account)
             .with_container_name(&access.bucket)
             .with_endpoint(access.endpoint().to_owned())
-            .with_retry(retries())
+            .with_retry(transport.retries())
             .with_http_connector(transport.clone());
         let login = if let Some(Secret::Azure(login)) = secret { &login.0[..] } else { &[] };
         for (key, value) in self.identity.iter().chain(login) {
@@ -163,7 +163,7 @@ impl Deleter {
         *request.uri_mut() = url.as_str().parse().map_err(failed)?;
         let credential = self.credentials.get_credential().await?;
         AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request)?;
-        let (retries, begun) = (retries(), std::time::Instant::now());
+        let (retries, begun) = (self.transport.retries(), std::time::Instant::now());
         let mut pauses =
             (0..retries.max_retries).map(|it| retries.backoff.init_backoff * (1 << it));
         while let Err(error) = self.transport.call(request.clone()).await {

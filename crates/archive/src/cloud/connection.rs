@@ -9,13 +9,14 @@ use super::google;
 use super::keys::Keys;
 use super::provider::{Client, Options, Secret};
 use super::transport::Transport;
+use crate::limits::Purpose;
 use archive_engine::Fault;
 
 /// Token services throttle their callers, and may return the rejected token again.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Connection {
-    pub(super) access: Access,
+    pub(super) access: Arc<Access>,
     /// Its pool outlasts a change of the keys.
     pub(super) transport: Transport,
     current: Mutex<Current>,
@@ -38,8 +39,8 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    pub(super) fn new(access: Access) -> Result<Self, Fault> {
-        let transport = Transport::new(&access)?;
+    pub(super) fn new(access: Arc<Access>, purpose: Purpose) -> Result<Self, Fault> {
+        let transport = Transport::new(&access, purpose)?;
         let secret = access.keys.as_ref().map(Keys::current);
         let client = connect(&access, secret.as_deref(), &transport)?;
         let sas_expires_ms = Mutex::new(secret.as_deref().and_then(Secret::sas_expires_ms));

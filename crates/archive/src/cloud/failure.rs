@@ -152,7 +152,8 @@ impl Failure {
     }
 }
 
-/// Every request is idempotent, because an object's name determines its content.
+/// Every request of a backup is idempotent, because an object's name determines its content. The
+/// witness's client never retries.
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> Self {
         let is_retried = failure.kind == Kind::Transient;

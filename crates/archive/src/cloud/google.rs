@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::access::{Access, invalid};
 use super::provider::{Client, Secret};
-use super::transport::{Transport, retries};
+use super::transport::Transport;
 use archive_engine::Fault;
 
 pub(super) const ENDPOINT: &str = "https://storage.googleapis.com";
@@ -44,7 +44,7 @@ pub(super) fn connect(
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(&access.bucket)
         .with_base_url(access.endpoint())
-        .with_retry(retries())
+        .with_retry(transport.retries())
         .with_http_connector(transport.clone());
     if let Some(Secret::Google(key)) = secret {
         builder = builder.with_service_account_key(key);

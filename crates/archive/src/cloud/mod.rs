@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStoreExt, PutMode, PutPayload};
 
-use crate::limits::buffer_for;
+use crate::limits::{Purpose, buffer_for};
 pub(crate) use access::{Access, Lookup, nonempty};
 use archive_engine::Fault;
 use archive_engine::inventory::Listed;
@@ -31,6 +32,11 @@ use transport::RETRY_TIMEOUT;
 /// Uploads report their progress in steps of this size.
 const UPLOAD_STEP: usize = 64 << 10;
 const CONCURRENT_DELETES: usize = 16;
+/// The smallest page of a limited listing. It has room for foreign objects, and reveals a service
+/// that lists in no order.
+const PAGE_MIN: usize = 16;
+/// The largest page that all providers support.
+const PAGE_MAX: usize = 1000;
 
 /// The objects below one prefix of a bucket.
 #[derive(Clone, Debug)]
@@ -41,7 +47,15 @@ pub(crate) struct Prefix {
 
 impl Prefix {
     pub(crate) fn open(access: Access) -> Result<Self, Fault> {
-        Ok(Self { prefix: access.prefix.clone(), connection: Arc::new(Connection::new(access)?) })
+        let prefix = access.prefix.clone();
+        let connection = Connection::new(Arc::new(access), Purpose::Backups)?;
+        Ok(Self { prefix, connection: Arc::new(connection) })
+    }
+
+    /// The same objects, through a separate client and connection pool.
+    pub(crate) fn for_witness(&self) -> Result<Self, Fault> {
+        let connection = Connection::new(Arc::clone(&self.connection.access), Purpose::Witness)?;
+        Ok(Self { prefix: self.prefix.clone(), connection: Arc::new(connection) })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -56,11 +70,15 @@ impl Prefix {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
+    /// The reverse of [`Self::path`].
+    fn name(&self, object: &ObjectMeta) -> Path {
+        object.location.prefix_match(&self.prefix).into_iter().flatten().collect()
+    }
+
     /// A write-once bucket rejects the retry of an upload whose response was lost. Its error may be
     /// that of any missing permission, so only the stored content shows whether the upload is done.
     pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
-        let steps = content.chunks(UPLOAD_STEP).map(|step| content.slice_ref(step));
-        let stored = self.connection.client()?.store.put(&self.path(name), steps.collect()).await;
+        let stored = self.connection.client()?.store.put(&self.path(name), steps(content)).await;
         let Err(error) = stored else { return Ok(()) };
         let fault = self.failed("write to", &error);
         if classify(&error).0 != Kind::Permanent {
@@ -71,6 +89,14 @@ impl Prefix {
             Ok(_) => Err(Fault::corrupt(name, format!("it cannot be replaced: {fault}"))),
             Err(_) => Err(fault),
         }
+    }
+
+    /// Fails if the object exists.
+    pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
+        let client = self.connection.client()?;
+        let path = self.path(name);
+        let stored = client.store.put_opts(&path, steps(content), PutMode::Create.into()).await;
+        stored.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
@@ -105,8 +131,7 @@ impl Prefix {
             None => client.store.list(Some(&directory)),
         };
         while let Some(object) = objects.try_next().await.map_err(|it| self.failed("list", &it))? {
-            let name: Path =
-                object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
+            let name = self.name(&object);
             // Not every service implements the offset.
             if name.as_ref() > after.unwrap_or_default() {
                 let stored_ms = object.last_modified.timestamp_millis().try_into().unwrap_or(0);
@@ -114,6 +139,40 @@ impl Prefix {
             }
         }
         Ok(())
+    }
+
+    /// The names below `directory` that `parse` accepts. It stops after the page that brings their
+    /// number to `wanted`.
+    pub(crate) async fn names<T: Ord>(
+        &self,
+        directory: &str,
+        wanted: usize,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, Fault> {
+        let client = self.connection.client()?;
+        let prefix = format!("{}/", self.path(directory));
+        let max_keys = Some(wanted.clamp(PAGE_MIN, PAGE_MAX));
+        let mut names = Vec::new();
+        let mut page_token = None;
+        loop {
+            let options = PaginatedListOptions { max_keys, page_token, ..Default::default() };
+            let page = client.store.list_paginated(Some(&prefix), options).await;
+            let page = page.map_err(|error| self.failed("list", &error))?;
+            names.extend(page.result.objects.iter().filter_map(|it| parse(self.name(it).as_ref())));
+            // Azure ends a listing with an empty token.
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(names);
+            }
+            if names.len() >= wanted {
+                break;
+            }
+        }
+        if !names.is_sorted() {
+            let root = &self.connection.access.root;
+            return Err(Fault::Denied(format!("{root} does not list its objects in order")));
+        }
+        Ok(names)
     }
 
     pub(crate) fn has_responded(&self) -> bool {
@@ -173,6 +232,10 @@ impl Prefix {
             Fault::Denied(why)
         }
     }
+}
+
+fn steps(content: &Bytes) -> PutPayload {
+    content.chunks(UPLOAD_STEP).map(|step| content.slice_ref(step)).collect()
 }
 
 fn classify(error: &object_store::Error) -> (Kind, String) {

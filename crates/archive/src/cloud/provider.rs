@@ -1,6 +1,7 @@
 //! What differs between the clouds. The other modules dispatch through these types.
 
 use object_store::ObjectStore;
+use object_store::list::PaginatedListStore;
 
 use super::access::{Lookup, nonempty};
 use super::{azure, google, s3};
@@ -53,9 +54,13 @@ pub(super) enum Options {
     Google,
 }
 
+pub(super) trait PagedStore: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> PagedStore for T {}
+
 /// A client with one set of credentials.
 pub(super) struct Client {
-    pub(super) store: Box<dyn ObjectStore>,
+    pub(super) store: Box<dyn PagedStore>,
     /// Replaces the store's deletion.
     pub(super) deleter: Option<azure::Deleter>,
 }

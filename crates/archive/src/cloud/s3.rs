@@ -9,7 +9,7 @@ use reqwest::Url;
 use super::access::{Access, Lookup, invalid, is_name, nonempty};
 use super::provider::{Client, Secret};
 use super::proxy::ip_address;
-use super::transport::{Transport, retries};
+use super::transport::Transport;
 use api::text::bare;
 use archive_engine::Fault;
 
@@ -95,7 +95,7 @@ impl Options {
             .with_bucket_name(&access.bucket)
             .with_region(&self.region)
             .with_virtual_hosted_style_request(self.is_virtual_hosted)
-            .with_retry(retries())
+            .with_retry(transport.retries())
             .with_http_connector(transport.clone())
             .build()?;
         Ok(Client { store: Box::new(store), deleter: None })

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::access::Access;
 use super::failure::{Failure, Kind, quote, root_cause};
-use crate::limits::{STALL, time_to_drain};
+use crate::limits::{Purpose, time_to_drain};
 use archive_engine::Fault;
 
 /// Requests are retried only briefly, because callers decide how long an outage may last.
@@ -31,20 +31,17 @@ const SEND_BUFFER: usize = 4 << 20;
 /// Enough for the response to a bulk delete of 1,000 objects.
 const DOCUMENT_MAX: usize = 2 << 20;
 
-pub(super) fn retries() -> RetryConfig {
-    RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..Default::default() }
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     http: reqwest::Client,
+    purpose: Purpose,
     has_responded: Arc<AtomicBool>,
     was_authenticated: Arc<AtomicBool>,
     other_region: Arc<OnceLock<String>>,
 }
 
 impl Transport {
-    pub(super) fn new(access: &Access) -> Result<Self, Fault> {
+    pub(super) fn new(access: &Access, purpose: Purpose) -> Result<Self, Fault> {
         let builder = || {
             let proxies = access.proxies.clone();
             reqwest::Client::builder()
@@ -75,10 +72,20 @@ impl Transport {
         })?;
         Ok(Self {
             http,
+            purpose,
             has_responded: Arc::default(),
             was_authenticated: Arc::default(),
             other_region: Arc::default(),
         })
+    }
+
+    pub(super) fn retries(&self) -> RetryConfig {
+        let max_retries = match self.purpose {
+            Purpose::Backups => 3,
+            // A repeated request could recreate a marker after the bucket was emptied.
+            Purpose::Witness => 0,
+        };
+        RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..Default::default() }
     }
 
     pub(super) fn has_responded(&self) -> bool {
@@ -98,6 +105,7 @@ impl Transport {
     /// Turns every error response into a [`Failure`].
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let secrets = secrets(&request);
+        let stall = self.purpose.stall();
         // It reports the errors of single objects with status 200.
         let is_bulk_delete =
             request.method() == Method::POST && request.uri().query() == Some("delete");
@@ -111,10 +119,10 @@ impl Transport {
         let body = if wants_token && status == StatusCode::FORBIDDEN {
             Bytes::new().into()
         } else if status.is_success() && !is_bulk_delete {
-            let frames = chunks(received).map_ok(Frame::data).map_err(HttpError::from);
+            let frames = chunks(received, stall).map_ok(Frame::data).map_err(HttpError::from);
             HttpResponseBody::new(StreamBody::new(frames))
         } else {
-            let document = document(received).await?;
+            let document = document(received, stall).await?;
             if let Some(mut failure) = Failure::of_response(status, &document, &secrets) {
                 let region = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
                 let is_misdirected = failure.kind == Kind::Permanent && status.as_u16() <= 400;
@@ -144,10 +152,12 @@ impl Transport {
         if length > 0 {
             request.headers_mut().insert(CONTENT_LENGTH, length.into());
         }
-        let (extend, deadline) = watch::channel(Instant::now() + STALL);
+        let stall = self.purpose.stall();
+        let (extend, deadline) = watch::channel(Instant::now() + stall);
         let observe = move |frame: Frame<Bytes>| {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            extend.send_modify(|deadline| *deadline = extended(*deadline, Instant::now(), bytes));
+            let earliest = Instant::now() + stall;
+            extend.send_modify(|deadline| *deadline = extended(*deadline, earliest, bytes));
             frame
         };
         let request = request.map(|body| reqwest::Body::wrap(body.map_frame(observe)));
@@ -158,7 +168,7 @@ impl Transport {
             match timeout_at(until, &mut response).await {
                 Ok(response) => return response.map_err(Failure::of_connection),
                 Err(_) if *deadline.borrow() > until => {}
-                Err(_) => return Err(stalled()),
+                Err(_) => return Err(stalled(stall)),
             }
         }
     }
@@ -178,13 +188,14 @@ fn transient_metadata_statuses(request: &HttpRequest) -> &'static [u16] {
 }
 
 /// The deadline after another `bytes` were handed to the socket, where they may wait behind others.
-fn extended(deadline: Instant, now: Instant, bytes: usize) -> Instant {
-    let drained = deadline.max(now + STALL) + time_to_drain(bytes);
-    drained.min(now + STALL + time_to_drain(SEND_BUFFER))
+/// `earliest` is the deadline if no bytes wait.
+fn extended(deadline: Instant, earliest: Instant, bytes: usize) -> Instant {
+    let drained = deadline.max(earliest) + time_to_drain(bytes);
+    drained.min(earliest + time_to_drain(SEND_BUFFER))
 }
 
-fn stalled() -> Failure {
-    Failure::transient(format!("the service did not respond in {STALL:?}"))
+fn stalled(stall: Duration) -> Failure {
+    Failure::transient(format!("the service did not respond in {stall:?}"))
 }
 
 impl HttpConnector for Transport {
@@ -234,15 +245,18 @@ fn secrets(request: &HttpRequest) -> Vec<String> {
     headers.chain(parameters.map(|(_, value)| value.trim().to_owned())).collect()
 }
 
-fn chunks(response: reqwest::Response) -> impl Stream<Item = Result<Bytes, Failure>> {
-    stream::try_unfold(response, |mut response| async move {
-        let chunk = timeout(STALL, response.chunk()).await.map_err(|_| stalled())?;
+fn chunks(
+    response: reqwest::Response,
+    stall: Duration,
+) -> impl Stream<Item = Result<Bytes, Failure>> {
+    stream::try_unfold(response, move |mut response| async move {
+        let chunk = timeout(stall, response.chunk()).await.map_err(|_| stalled(stall))?;
         Ok(chunk.map_err(Failure::of_connection)?.map(|chunk| (chunk, response)))
     })
 }
 
-async fn document(response: reqwest::Response) -> Result<Vec<u8>, Failure> {
-    let mut chunks = std::pin::pin!(chunks(response));
+async fn document(response: reqwest::Response, stall: Duration) -> Result<Vec<u8>, Failure> {
+    let mut chunks = std::pin::pin!(chunks(response, stall));
     let mut document = Vec::new();
     while document.len() < DOCUMENT_MAX
         && let Some(chunk) = chunks.try_next().await?
@@ -255,11 +269,12 @@ async fn document(response: reqwest::Response) -> Result<Vec<u8>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::STALL;
 
     #[test]
     fn the_deadline_allows_for_buffered_bytes_but_not_for_the_whole_object() {
         let now = Instant::now();
-        let after = |steps| (0..steps).fold(now, |it, _| extended(it, now, 64 << 10)) - now;
+        let after = |steps| (0..steps).fold(now, |it, _| extended(it, now + STALL, 64 << 10)) - now;
         assert_eq!(after(16), STALL + time_to_drain(1 << 20));
         assert_eq!(after(512), STALL + time_to_drain(SEND_BUFFER));
     }

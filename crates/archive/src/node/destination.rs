@@ -54,8 +54,12 @@ impl archive_engine::Bucket for ClusterBucket {
         self.bucket.create()
     }
 
+    /// Omits the witness's objects. Retention takes the newest object's age as the destination's time,
+    /// which must not depend on whether a check has listed the whole archive.
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
-        self.bucket.list()
+        let mut listed = self.bucket.list()?;
+        listed.retain(|it| it.name.split('/').next() != Some(engine::witness::DIRECTORY));
+        Ok(listed)
     }
 
     async fn list_in(&self, directory: &str, after: Option<&str>) -> Result<Vec<Listed>, Fault> {

@@ -7,6 +7,7 @@ mod host;
 mod neighbours;
 mod predecessors;
 mod probe;
+mod witness;
 
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -90,6 +91,7 @@ impl BackupThreads {
             ("backup-log", Shared::upload as fn(&Shared)),
             ("backup-full", Shared::maintain),
             ("backup-forecast", Shared::keep_forecast),
+            ("witness", Shared::serve_witness),
         ];
         for (name, run) in loops {
             let shared = Arc::clone(shared);
