@@ -166,7 +166,8 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     }
     archive = archive
         .with_identity(&backup.identity, Identities::SETTING)?
-        .with_memory(config.limits.memory);
+        .with_memory(config.limits.memory)
+        .with_records(None)?;
     dir.delete_restored()?;
     say(format!("restoring {url}"));
     let restored = restore(dir, config, DEFAULT_BUMP, |draft| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clocks::{NEVER, Taken, Upload, is_ahead};
 use crate::replay::Target;
+use crate::witness::Recorded;
 use archive_engine::inventory::{Full, Inventory, Listed};
 use archive_engine::layout::{Segment, index_in};
 use state::is_stamped_after;
@@ -14,12 +15,16 @@ pub(crate) struct Listing {
     pub(crate) objects: Vec<Listed>,
     /// It has no manifests.
     pub(crate) inventory: Inventory,
+    /// The segments among them that are within a witness's records, by name.
+    pub(crate) recorded: BTreeMap<String, Recorded>,
+    /// The ID of the witness with the latest record, once the records are read.
+    pub(crate) latest_witness: Option<u64>,
 }
 
 impl Listing {
     pub(crate) fn new(objects: Vec<Listed>) -> Self {
         let inventory = Inventory::new(objects.iter().cloned(), BTreeMap::new(), &BTreeSet::new());
-        Self { objects, inventory }
+        Self { objects, inventory, recorded: BTreeMap::new(), latest_witness: None }
     }
 
     /// Whether the destination's clock is behind the leader's at a full backup, and behind every
@@ -30,13 +35,21 @@ impl Listing {
             && self.inventory.segments.iter().filter(|it| it.time_ms != 0).all(is_early)
     }
 
-    fn find(&self, name: &str) -> Option<&Listed> {
+    pub(crate) fn find(&self, name: &str) -> Option<&Listed> {
         self.objects.get(self.objects.binary_search_by(|it| it.name.as_str().cmp(name)).ok()?)
     }
 
     /// An object that is not listed may have any size.
     pub(crate) fn bytes(&self, name: &str) -> u64 {
         self.find(name).map_or(u64::MAX, |it| it.bytes)
+    }
+
+    /// The name and size of the object to request for a segment. `None` if it is in memory.
+    pub(crate) fn object_of<'s>(&'s self, segment: &'s Segment) -> Option<(&'s str, u64)> {
+        match self.recorded.get(&segment.name) {
+            Some(recorded) => recorded.object(),
+            None => Some((&segment.name, segment.bytes)),
+        }
     }
 
     fn stored_ms(&self, name: &str) -> u64 {

@@ -69,6 +69,7 @@ impl<'a> Archive<'a> {
         if !(self.first_entry()..u64::MAX).contains(&archive.first_entry()) {
             return Ok(None);
         }
+        let archive = archive.with_records(None)?;
         let inventory = archive.source.without_warnings(|| archive.inventory())?;
         if inventory.fulls.is_empty() {
             return Err(Fault::corrupt(archive.url(), "no manifest can be read"));
@@ -122,7 +123,7 @@ impl<'a> Archive<'a> {
             };
             let archive = Self { source, listing, identities: self.identities.clone() };
             if archive.first_entry() < self.first_entry() {
-                return Ok(Some((archive, known)));
+                return Ok(Some((archive.with_records(None)?, known)));
             }
         }
         Ok(None)

@@ -118,7 +118,7 @@ impl<'a> Archive<'a> {
             Ok([only]) => only,
             Err(all) => Archives::of(all)?.into_only_lineage(target)?,
         };
-        Ok(Self { identities, ..archive })
+        Ok(Self { identities, ..archive }.with_records(None)?)
     }
 
     #[must_use]
@@ -127,7 +127,7 @@ impl<'a> Archive<'a> {
     }
 
     pub fn describe(&self) -> Result<BackupsBody, Error> {
-        Ok(self.inventory()?.describe(self.url()))
+        Ok(self.clone().with_records(None)?.inventory()?.describe(self.url()))
     }
 
     /// Reads all manifests.
@@ -268,16 +268,17 @@ impl<'a> Archive<'a> {
         self.source.read_ahead(objects.collect(), expected)
     }
 
-    pub(crate) fn read_segment(
-        &self,
-        Segment { name, bytes, .. }: &Segment,
-    ) -> Result<Bytes, Fault> {
-        self.read(&mut self.source.read_ahead(vec![(name, *bytes)], 1), name)
+    pub(crate) fn read_segment(&self, segment: &Segment) -> Result<Bytes, Fault> {
+        let objects = Vec::from_iter(self.listing.object_of(segment));
+        self.read(&mut self.source.read_ahead(objects, 1), &segment.name)
     }
 
     /// The plaintext of an object.
     fn read(&self, reader: &mut ReadAhead<'_>, name: &str) -> Result<Bytes, Fault> {
-        let stored = reader.read(name)?;
+        let stored = match self.listing.recorded.get(name) {
+            Some(recorded) => recorded.read(reader)?,
+            None => reader.read(name)?,
+        };
         (self.source.report)(Progress::Read(stored.len() as u64));
         self.identities.open(name, stored)
     }
@@ -319,7 +320,7 @@ impl<'a> Archive<'a> {
         log.retain(|(segment, _)| segment.last > replay.reached.index);
         let end =
             if let Target::Revision(index) = target { index } else { self.listing.horizon(target) };
-        let objects = log.iter().map(|(it, _)| (it.name.as_str(), it.bytes)).collect();
+        let objects = log.iter().filter_map(|(it, _)| self.listing.object_of(it)).collect();
         let mut reader =
             self.source.read_ahead(objects, log.partition_point(|(it, _)| it.first <= end));
         let mut unreadable = Vec::new();

@@ -13,10 +13,12 @@ use crate::listing::Listing;
 use crate::replay::Point;
 use crate::restore::Archive;
 use crate::source::Report;
+use crate::witness::records_in;
 use archive_engine::Fault;
-use archive_engine::inventory::Inventory;
+use archive_engine::inventory::{Inventory, Listed};
 use archive_engine::lineage::{Summary, successors};
 use archive_engine::second_cluster::{Growth, growth, window_ms};
+use engine::witness;
 use raft::types::ClusterId;
 
 /// The archive of the cluster to recover.
@@ -62,15 +64,19 @@ impl<'a> FoundArchive<'a> {
     }
 
     /// Looks for new uploads of a cluster with this `backup.interval`. The first window began with the
-    /// listing, so it overlaps the restore.
+    /// listing, so it overlaps the restore. A witness's new records count too.
     pub fn watch(&self, interval: Duration) -> Result<Growth, Error> {
         let window =
             Duration::from_millis(window_ms(interval.as_millis().try_into().unwrap_or(u64::MAX)));
-        let mut ends = vec![self.last_entry()];
+        let Listing { objects, recorded, .. } = &self.archive.listing;
+        let archived = objects.iter().filter(|it| !recorded.contains_key(&it.name));
+        let archived = Listing::new(archived.cloned().collect());
+        let mut ends =
+            vec![archived.newest().unwrap_or(0).saturating_add(appended_records(objects))];
         let mut pause = window.saturating_sub(self.listed_at.elapsed());
         loop {
             runtime().block_on(async { tokio::time::sleep(pause).await });
-            ends.push(self.current_end()?);
+            ends.push(self.current_end(&archived)?);
             if let Some(growth) = growth(&ends) {
                 return Ok(growth);
             }
@@ -78,13 +84,26 @@ impl<'a> FoundArchive<'a> {
         }
     }
 
-    fn current_end(&self) -> Result<u64, Fault> {
+    /// A number that grows with each upload since the listing `before`.
+    fn current_end(&self, before: &Listing) -> Result<u64, Fault> {
         let source = &self.archive.source;
-        let after = self.inventory.segments.last().map(|it| format!("log/{:020}", it.first));
+        let after = before.inventory.segments.last().map(|it| format!("log/{:020}", it.first));
         let mut listed = source.retry(|| source.bucket.list_in("full", None))?;
         listed.extend(source.retry(|| source.bucket.list_in("log", after.as_deref()))?);
-        Ok(Listing::new(listed).newest().unwrap_or(0))
+        let mut end = Listing::new(listed).newest().max(before.newest()).unwrap_or(0);
+        if appended_records(&before.objects) > 0 {
+            let records = source.retry(|| source.bucket.list_in(witness::DIRECTORY, None))?;
+            end = end.saturating_add(appended_records(&records));
+        }
+        Ok(end)
     }
+}
+
+/// How many records all witnesses have had, including the pruned ones.
+fn appended_records(objects: &[Listed]) -> u64 {
+    let records = records_in(objects);
+    let sequences = records.chunk_by(|(a, _), (b, _)| a.id == b.id);
+    sequences.map(|it| it[0].0.number).fold(0, u64::saturating_add)
 }
 
 pub(super) fn find<'a>(
@@ -120,6 +139,7 @@ pub(super) fn find<'a>(
     let archive = select(archives, cluster, &config.cluster.name)?.ok_or_else(missing)?;
     let (file, option) = inputs.identity;
     let archive = archive.with_memory(config.limits.memory).with_identity(file, option)?;
+    let archive = archive.with_records(survivor)?;
     let is_given = matches!(inputs.url, ArchiveUrl::Given(_));
     let given =
         is_given.then(|| SourceUrl::new(named.map_or(url, |(parent, _)| parent), &settings));

@@ -6,10 +6,12 @@
 //! | `find` | finds the cluster's archive, and watches whether it still grows |
 //! | `sources` | compares the archive with a survivor, and combines the two |
 //! | `destination` | where the successor's backups go |
+//! | `witness` | stops a solo leader of the old cluster |
 
 mod destination;
 mod find;
 mod sources;
+mod witness;
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,6 +26,7 @@ pub use destination::backup_settings;
 use engine::LaterAccounts;
 use engine::recovery_source::Choice;
 pub use engine::recovery_source::RecoverySource;
+pub use engine::witness::READ_VALIDITY;
 pub use find::FoundArchive;
 use raft::types::ClusterId;
 use replica::node::offline::Survey;
@@ -201,7 +204,8 @@ impl Plan<'_> {
     }
 
     /// The newest entry that is known to exist.
-    fn last_entry(&self) -> u64 {
+    #[must_use]
+    pub fn last_entry(&self) -> u64 {
         self.archive.as_ref().map_or(0, FoundArchive::last_entry).max(self.latest.index)
     }
 

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 use crate::model::{Cluster, Full, Object, Survivor};
 use archive::layout::{self, Manifest, PLAIN_FORMAT, Predecessor, Segment};
 use archive::recovery::{ArchiveUrl, Inputs, PlanError, plan};
-use archive::{Point, Progress, Target};
+use archive::{Archive, Destination, Error, Point, Progress, Target};
 use engine::data_dir::Beginning;
 use raft::message::IoToken;
 use raft::types::{ClusterId, EntryKind, HardState, Index, LogId, NodeId, Rules, Term};
@@ -80,6 +81,11 @@ impl<'a> History<'a> {
             log.frames.push(encoded);
         }
         log
+    }
+
+    fn into_state(self) -> State {
+        let last = self.entries.last().unwrap();
+        State { cluster: self.cluster.id(), applied: last.id, chain: last.chain, keys: self.keys }
     }
 
     /// How many entries there are up to this one.
@@ -150,9 +156,18 @@ fn put(key: Vec<u8>, value: Vec<u8>, wall_ms: u64) -> Bytes {
 impl Cluster {
     /// The state that a recovery of this point must have.
     pub(crate) fn state_at(&self, index: u64) -> State {
-        let History { entries, keys, .. } = History::new(self, self.shared_at(index), index);
-        let last = entries.last().unwrap();
-        State { cluster: self.id(), applied: last.id, chain: last.chain, keys }
+        History::new(self, self.shared_at(index), index).into_state()
+    }
+
+    /// The cluster's state at this point, whatever a survivor has.
+    pub(crate) fn own_state_at(&self, index: u64) -> State {
+        History::new(self, index, index).into_state()
+    }
+
+    /// These entries of a log that differs from the cluster's after `shared`, and the last of them.
+    pub(crate) fn frames(&self, shared: u64, range: &RangeInclusive<u64>) -> (Vec<u8>, Entry) {
+        let mut log = History::new(self, shared, *range.end());
+        (log.frames[log.count(range.start() - 1)..].concat(), log.entries.pop().unwrap())
     }
 }
 
@@ -182,8 +197,13 @@ impl Site {
         site
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// The file of an object in the cluster's archive.
+    pub(crate) fn object(&self, name: &str) -> PathBuf {
+        self.path(&format!("archive/{}/{name}", self.cluster))
     }
 
     fn upload(&self, cluster: &Cluster) {
@@ -254,24 +274,38 @@ impl Site {
         File::open(path).unwrap().set_modified(stored).unwrap();
     }
 
-    /// The errors of `fill` are returned as [`PlanError::Archive`].
-    pub(crate) fn recover(&self, target: Target) -> Result<Recovered, PlanError> {
-        let inputs = Inputs {
+    pub(crate) fn inputs(&self, target: Target) -> Inputs<'_> {
+        Inputs {
             config: &self.config,
             survivor: self.survivor.as_ref(),
             cluster: Some(self.cluster),
             url: ArchiveUrl::Stored,
-            identity: (Path::new(""), "--identity"),
+            identity: (&self.config.backup.identity, "--identity"),
             target,
             is_rehearsal: false,
-        };
+        }
+    }
+
+    /// Restores a copy from the archive alone, as `mmapd restore` does.
+    pub(crate) fn restore(&self, target: Target) -> Result<Recovered, Error> {
+        let backup = &self.config.backup;
+        let destination = Destination::new(&backup.url, backup)?;
+        let archive = Archive::open(destination, Some(&backup.identity), target, &drop)?;
+        let dir = tempfile::tempdir_in(self.dir.path()).unwrap();
+        let mut draft = Draft::scratch(&dir.path().join("db"), MAP_MAX);
+        let point = archive.restore_copy(&mut draft, target)?;
+        Ok(Recovered { point, state: read(&draft), planned: point, warnings: Vec::new() })
+    }
+
+    /// The errors of `fill` are returned as [`PlanError::Archive`].
+    pub(crate) fn recover(&self, target: Target) -> Result<Recovered, PlanError> {
         let warnings = RefCell::new(Vec::new());
         let report = |progress| {
             if let Progress::Warning(text) = progress {
                 warnings.borrow_mut().push(text);
             }
         };
-        let plan = plan(inputs, &report)?;
+        let plan = plan(self.inputs(target), &report)?;
         let dir = tempfile::tempdir_in(self.dir.path()).unwrap();
         let mut draft = Draft::scratch(&dir.path().join("db"), MAP_MAX);
         let point = plan.fill(&mut draft, |_| ())?.point;

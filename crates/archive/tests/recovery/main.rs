@@ -12,3 +12,4 @@ mod files;
 mod model;
 mod scripted;
 mod seeds;
+mod witness;

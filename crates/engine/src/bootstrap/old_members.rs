@@ -38,6 +38,9 @@ pub enum Objection {
 
 impl RecoveredData {
     /// The first member that rules out the recovery. The stopped survivor counts towards a quorum.
+    ///
+    /// A witness counts only through a member that has a leader. It votes for no node that lacks its
+    /// last entry, so a node without a leader may need the recovery although the witness works.
     #[must_use]
     pub fn objection(&self, found: &BTreeMap<NodeId, OldMember>) -> Option<(NodeId, Objection)> {
         let is_quorum = Quorum::of(&self.membership).reached(false, |id| {

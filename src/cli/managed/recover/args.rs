@@ -80,6 +80,11 @@ impl RecoverArgs {
         self.majority_is_lost || self.rehearse
     }
 
+    /// Neither a rehearsal nor a cluster with a new CA stops the old members.
+    pub(super) fn stops_old_members(&self) -> bool {
+        !self.rehearse && !self.new_ca
+    }
+
     pub(super) fn target(&self) -> Target {
         Target::new(self.revision, self.at)
     }

@@ -11,6 +11,7 @@ mod machine;
 mod old_members;
 mod replace;
 mod report;
+mod witness;
 
 use super::first_member::{check_alone, start_alone};
 use crate::cli::offline::rollback::Rollback;
@@ -53,8 +54,8 @@ pub(in crate::cli) fn recover(args: &RecoverArgs) -> Result<Option<Sources>, Fat
     if let Some(survivor) = survivor.as_ref().filter(|_| journal.is_none()) {
         node::check_cluster_id(survivor.identity.cluster, config)?;
     }
-    // A recovered cluster that has gained voters can lose its majority again.
-    let is_only_voter = survivor.as_ref().is_some_and(|it| it.voters == [it.identity.node]);
+    // A recovered cluster that has gained voters or a witness can lose its majority again.
+    let is_only_voter = survivor.as_ref().is_some_and(|it| it.is_only_voter);
     let inherited = match journal.filter(|_| is_only_voter) {
         Some(Journal::Finished { cluster, .. }) if args.target() != Target::Latest => {
             return Err(conflict(format!(

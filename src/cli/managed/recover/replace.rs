@@ -6,7 +6,7 @@ use indicatif::ProgressBar;
 
 use super::machine::Machine;
 use super::old_members::OldCluster;
-use super::{RecoverArgs, authority, callers, report};
+use super::{RecoverArgs, authority, callers, report, witness};
 use crate::cli::offline::archive_reader::show_progress;
 use crate::cli::offline::node_files::bar;
 use crate::cli::output::{print, print_warnings};
@@ -46,9 +46,8 @@ pub(super) fn plan_and_replace(
     let progress = &bar(0, "restoring");
     let show = &|event| show_progress(progress, event);
     let plan = plan(inputs, show)?;
-    // Neither a rehearsal nor a cluster with a new CA stops the old members.
-    let is_harmless = args.rehearse || args.new_ca;
-    let callers = if is_harmless { BTreeMap::new() } else { callers::newer_members(machine)? };
+    let callers =
+        if args.stops_old_members() { callers::newer_members(machine)? } else { BTreeMap::new() };
     let mut recovery = Recovery { args, machine, plan, ca_keys, callers, progress, show };
     recovery.print_plan()?;
     if !args.is_confirmed() {
@@ -83,7 +82,7 @@ struct Members {
     roster: Option<Roster>,
 }
 
-impl Recovery<'_> {
+impl<'a> Recovery<'a> {
     fn print_plan(&self) -> Result<(), Fatal> {
         let Self { args, machine, plan, ca_keys, .. } = self;
         report::sources(plan)?;
@@ -102,6 +101,10 @@ impl Recovery<'_> {
         if let Some(Survey { identity, membership, view, .. }) = plan.inputs.survivor {
             let members = Members { membership: membership.clone(), roster: stored_roster(view) };
             report::rows(&self.check_members(identity.cluster, &members)?)?;
+            if membership.witness.is_some() && plan.archive.is_none() {
+                let lost = "writes that only the other node and the witness have will be lost";
+                report::row("warning", &format!("without the archive, {lost}"))?;
+            }
             if plan.source == RecoverySource::Survivor {
                 self.inherit(members.roster)?;
             }
@@ -134,13 +137,32 @@ impl Recovery<'_> {
         // A wrong --ca-dir need not wait for the archive.
         self.inherit(filled.inspected.roster.clone())?;
         if self.has_archive_grown(&filled)? {
-            print("The archive has grown, so the recovery reads it again.\n")?;
-            self.plan = plan(self.plan.inputs, self.show)?;
-            report::sources(&self.plan)?;
-            filled = self.fill(draft)?;
+            filled = self.fill_again(plan(self.plan.inputs, self.show)?, draft)?;
         }
         report::restored(&self.plan, filled.point, draft)?;
+        self.check_old_cluster(&filled)?;
+        if self.args.stops_old_members()
+            && let Some(id) = witness::id(&self.plan, filled.inspected.membership.witness)
+        {
+            // This can still refuse, and a refusal must not stop the old cluster.
+            self.inherit(filled.inspected.roster.clone())?;
+            witness::revoke(&self.plan, id, self.args.archive_is_catching_up)?;
+            // A solo leader may have acknowledged writes until then.
+            let newer = plan(self.plan.inputs, self.show)?;
+            let end = |it: &Plan<'_>| (it.latest.index, it.last_entry(), it.source);
+            if end(&newer) != end(&self.plan) {
+                filled = self.fill_again(newer, draft)?;
+                report::restored(&self.plan, filled.point, draft)?;
+            }
+        }
         self.approve(filled)
+    }
+
+    fn fill_again(&mut self, newer: Plan<'a>, draft: &mut Draft) -> Result<Filled<Members>, Fatal> {
+        print("The archive has grown, so the recovery reads it again.\n")?;
+        self.plan = newer;
+        report::sources(&self.plan)?;
+        self.fill(draft)
     }
 
     fn fill(&self, draft: &mut Draft) -> Result<Filled<Members>, Fatal> {
@@ -179,19 +201,23 @@ impl Recovery<'_> {
 
     /// The members are asked again, because the archive may name others, and a restore takes long
     /// enough for machines to return.
+    fn check_old_cluster(&self, filled: &Filled<Members>) -> Result<(), Fatal> {
+        if self.args.rehearse {
+            return self.check_own_address(&filled.inspected);
+        }
+        let rows = self.check_members(filled.cluster, &filled.inspected)?;
+        if self.plan.inputs.survivor.is_none() {
+            report::rows(&rows)?;
+        }
+        Ok(())
+    }
+
+    /// Begins the journal, from which a repeated command continues.
     fn approve(
         &self,
         Filled { cluster, point, inspected: members, .. }: Filled<Members>,
     ) -> Result<Option<Box<Inherited>>, Fatal> {
         let is_rehearsal = self.args.rehearse;
-        if is_rehearsal {
-            self.check_own_address(&members)?;
-        } else {
-            let rows = self.check_members(cluster, &members)?;
-            if self.plan.inputs.survivor.is_none() {
-                report::rows(&rows)?;
-            }
-        }
         let from = cluster.to_string();
         let inherited = self.inherit(members.roster)?.map(|mut inherited| {
             // After `mmapd restore`, the roster is still that of the original.

@@ -285,7 +285,7 @@ impl Files {
         let mut db = Db::open(self.disk.clone(), options, identity)?;
         let applied = db.state().applied;
         let members = members(&log, db.state(), configured);
-        let alone = members.voters.len() <= 1;
+        let alone = members.voters.len() <= 1 && members.witness.is_none();
         let certain = if alone { log.last().index } else { log.commit.min(log.last().index) };
         let damage = apply(&mut db, &log, certain)?;
         let (state, view) = (db.state().clone(), View::new(db.published().snapshot()));
@@ -317,7 +317,7 @@ pub struct Newest {
     pub certain: Index,
     /// The last entry of the log.
     pub last: Index,
-    /// Whether the node is the only voter. Then every durable entry is committed.
+    /// Whether the node is the only voter, and has no witness. Then every durable entry is committed.
     pub alone: bool,
     /// Whether the cluster has other members, including learners.
     pub has_peers: bool,

@@ -36,6 +36,8 @@ pub struct Survey {
     pub membership: Membership,
     /// The voters of the newest configuration and of the newest committed one.
     pub voters: Vec<NodeId>,
+    /// Neither of those configurations has another voter or a witness.
+    pub is_only_voter: bool,
     /// The wall-clock time of the last change; 0 if the history does not have it.
     pub changed_ms: u64,
     /// The state after `last`.
@@ -75,7 +77,9 @@ impl Files {
         let committed = committed.unwrap_or_default().max(checkpoint.applied);
         let membership = members(&log, &checkpoint, configured);
         let certain = committed_members(&log, &checkpoint, configured, committed.index);
+        let has_witness = membership.witness.is_some() || certain.witness.is_some();
         let voters = voters_of([membership.clone(), certain]);
+        let is_only_voter = voters == [identity.node] && !has_witness;
         let view = View::new(db.published().snapshot());
         // A note outlasts the first start until the cluster has recorded its event.
         let note =
@@ -84,11 +88,12 @@ impl Files {
         Ok(Survey {
             identity,
             last,
-            committed: if voters == [identity.node] { last } else { committed },
+            committed: if is_only_voter { last } else { committed },
             unusable_entries: log.last().index.0.saturating_sub(last.index.0),
             has_log,
             membership,
             voters,
+            is_only_voter,
             changed_ms: view.newest_stamp_ms(db.state().revision).unwrap_or(0),
             view,
             restore_note: note.filter(|_| is_unused),
