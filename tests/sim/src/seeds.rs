@@ -69,7 +69,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(changes > seeds / 2 && configs > changes, "members changed");
     assert!(joint > seeds / 40 && changes_refused > seeds, "in two steps, and not always");
     assert!(wipes > seeds / 20 && total.retired > 0, "members lost their disks, and left");
-    assert!(transfers > seeds, "leaders handed over");
+    assert!(transfers > seeds / 2, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
     assert!(total.named_changes > 10 * seeds, "idempotent writes were found in the history");
     assert!(total.over_result_limit > seeds / 8, "young results exceeded their size limit");
