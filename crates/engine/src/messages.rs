@@ -68,7 +68,7 @@ pub enum Event<W> {
     /// A job for the witness is done.
     Witness(Box<witness::Done>),
     /// A snapshot was received. It is verified and lies in a file beside the database.
-    SnapshotArrived(Arrived<W>),
+    SnapshotArrived(Box<Arrived<W>>),
     /// The transfer of a snapshot to this peer has ended. If the peer installed it, the second
     /// field is the last entry in it.
     SnapshotSent(NodeId, Option<LogId>),

@@ -179,7 +179,7 @@ fn a_snapshot_that_ends_before_the_log_begins_is_refused() {
     let membership = lab.raft(1).membership().clone();
     let term = lab.raft(1).term();
     let arrived = lab.receive(1, 3, term, SnapshotMeta { last, membership }, &old);
-    lab.event(3, Event::SnapshotArrived(arrived));
+    lab.event(3, Event::SnapshotArrived(Box::new(arrived)));
     lab.go_on(&[1, 2, 3], 200);
     assert_eq!(lab.get(3, "color").as_deref(), Some("blue"), "a newer one came");
     assert_eq!(lab.nodes[&3].core.applied(), lab.nodes[&1].core.applied());
@@ -207,7 +207,7 @@ fn a_crash_during_an_installation_costs_no_memory() {
         let arrived = lab.receive(1, 3, term, meta, &pinned);
         let disk = lab.nodes[&3].disk.clone();
         disk.stop_after(disk.op_count() + operations);
-        let ended = lab.try_event(3, Event::SnapshotArrived(arrived));
+        let ended = lab.try_event(3, Event::SnapshotArrived(Box::new(arrived)));
         if ended.is_ok() {
             assert!(operations > 5, "it takes some operations: {operations}");
             return;

@@ -198,7 +198,7 @@ fn a_failed_quarantine_leaves_a_waiting_snapshot_intact() {
         let (last, membership) = (pinned.state().applied, lab.raft(1).membership().clone());
         let arrived =
             lab.receive(1, 3, lab.raft(1).term(), SnapshotMeta { last, membership }, &pinned);
-        lab.event(3, Event::SnapshotArrived(arrived));
+        lab.event(3, Event::SnapshotArrived(Box::new(arrived)));
         let disk = lab.nodes[&3].disk.clone();
         disk.begin_fault(IoFault { then: Then::Works, ..FULL }, calls);
         let result = lab.try_event(3, Event::CheckpointFailed(corrupt()));
@@ -234,7 +234,7 @@ fn receive_snapshot(lab: &mut Lab, before_arrival: impl FnOnce(&mut Lab)) -> Pat
     let arrived = lab.receive(1, 3, lab.raft(1).term(), SnapshotMeta { last, membership }, &pinned);
     let path = arrived.path.clone();
     before_arrival(lab);
-    lab.event(3, Event::SnapshotArrived(arrived));
+    lab.event(3, Event::SnapshotArrived(Box::new(arrived)));
     path
 }
 

@@ -529,7 +529,7 @@ impl Lab {
                 let can_receive =
                     self.nodes.contains_key(&to) && self.clusters[&to] == cluster && !is_locked;
                 match can_receive.then(|| self.try_receive(from, to, term, meta, &pinned)) {
-                    Some(Ok(arrived)) => self.event(to, Event::SnapshotArrived(arrived)),
+                    Some(Ok(arrived)) => self.event(to, Event::SnapshotArrived(Box::new(arrived))),
                     Some(Err(StoreError::Io { .. })) | None => {
                         self.event(from, Event::SnapshotSent(NodeId(to), None));
                     }

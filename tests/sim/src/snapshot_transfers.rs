@@ -99,7 +99,7 @@ fn a_late_snapshot_sets_nobody_back() {
     let (last, generation) = (meta.last.index, lab.nodes[&3].core.db().generation());
     for _ in 0..2 {
         let arrived = lab.receive(from, 3, term, meta.clone(), &pinned);
-        lab.event(3, Event::SnapshotArrived(arrived));
+        lab.event(3, Event::SnapshotArrived(Box::new(arrived)));
         lab.put(1, "color", "blue");
         lab.go_on(&[1, 2, 3], 10);
         assert!(lab.nodes[&3].core.applied() > last);

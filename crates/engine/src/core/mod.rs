@@ -477,7 +477,7 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::SnapshotArrived(arrived) => {
-                self.snapshot_arrived(arrived, actions);
+                self.snapshot_arrived(*arrived, actions);
                 Ok(())
             }
             Event::SnapshotSent(to, installed) => self.snapshot_sent(to, installed, actions),

@@ -89,7 +89,7 @@ struct Faults {
 #[derive(Clone, Debug)]
 enum Event {
     Tick(NodeId),
-    Deliver(Packet),
+    Deliver(Box<Packet>),
     Sync {
         node: NodeId,
         life: u64,
@@ -422,7 +422,7 @@ impl Sim {
                     self.with(id, tick);
                 }
             }
-            Event::Deliver(packet) => self.deliver(packet),
+            Event::Deliver(packet) => self.deliver(*packet),
             Event::Sync { node, life, io } => {
                 if self.lives[&node] == life {
                     self.syncing.remove(&node);
@@ -506,11 +506,11 @@ impl Sim {
         }
         if self.rng.percent(self.faults.duplicate) {
             let delay = self.rng.below(4 * self.faults.latency) + 1;
-            self.after(delay, Event::Deliver(packet.clone()));
+            self.after(delay, Event::Deliver(Box::new(packet.clone())));
         }
         if !self.rng.percent(self.faults.loss) {
             let delay = self.rng.below(self.faults.latency) + 1;
-            self.after(delay, Event::Deliver(packet));
+            self.after(delay, Event::Deliver(Box::new(packet)));
         }
     }
 

@@ -563,7 +563,14 @@ impl Sim {
                 let chain = state.chain;
                 self.event(
                     node,
-                    Event::SnapshotArrived(Arrived { waiter, from, term, meta, chain, path }),
+                    Event::SnapshotArrived(Box::new(Arrived {
+                        waiter,
+                        from,
+                        term,
+                        meta,
+                        chain,
+                        path,
+                    })),
                 )
             }
             // It came like that: the sender hears of it, and looks at its own disk.

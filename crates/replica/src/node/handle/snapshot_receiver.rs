@@ -188,7 +188,7 @@ impl Handle {
     ) -> Result<Bytes, PeerError> {
         let (waiter, answer) = Waiter::new(Waiter::Snapshot);
         let arrived = Arrived { waiter, from, term, meta, chain: state.chain, path };
-        self.deliver(Event::SnapshotArrived(arrived)).await?;
+        self.deliver(Event::SnapshotArrived(Box::new(arrived))).await?;
         match answer.await.map_err(|_| stopped())? {
             Some(last) => {
                 let mut body = BytesMut::with_capacity(16);

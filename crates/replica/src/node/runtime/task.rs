@@ -14,7 +14,6 @@ use store::{Frozen, PinnedCheckpoint};
 
 /// What other threads submit to the inbox of a node.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost each packet an allocation")]
 pub(crate) enum Task {
     /// A client's command, encoded.
     Propose(Waiter, Bytes),
