@@ -5,6 +5,7 @@
 //! | `destination`, `bucket`, `directory`, `cloud` | validate a location, and read and write its objects |
 //! | `encryption`, `parts` | the contents of objects |
 //! | `witness` | stores the records of a two-node cluster's third voter |
+//! | `witness_records` | adds the entries in those records to what a restore reads |
 //! | `node` | runs the crate `archive-engine` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
 //! | `changes`, `change_reader` | list the changes of a key range during a replay |
@@ -41,6 +42,7 @@ mod restore;
 mod safeguards;
 mod source;
 mod witness;
+mod witness_records;
 
 pub use archive_engine::second_cluster::ReportedClusters;
 pub use archive_engine::{Fault, Record, layout};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clocks::{NEVER, Taken, Upload, is_ahead};
 use crate::replay::Target;
-use crate::witness::Recorded;
+use crate::witness_records::Recorded;
 use archive_engine::inventory::{Full, Inventory, Listed};
 use archive_engine::layout::{Segment, index_in};
 use state::is_stamped_after;

@@ -13,7 +13,7 @@ use crate::listing::Listing;
 use crate::replay::Point;
 use crate::restore::Archive;
 use crate::source::Report;
-use crate::witness::records_in;
+use crate::witness_records::records_in;
 use archive_engine::Fault;
 use archive_engine::inventory::{Inventory, Listed};
 use archive_engine::lineage::{Summary, successors};

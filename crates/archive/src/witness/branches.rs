@@ -24,26 +24,26 @@ use raft::types::{Index, LogId};
 
 /// A record with entries.
 #[derive(Debug)]
-pub(super) struct Upload {
-    pub(super) record: Record,
-    pub(super) segment: Segment,
+pub(crate) struct Upload {
+    pub(crate) record: Record,
+    pub(crate) segment: Segment,
     /// The `last` of its witness's newest record.
-    pub(super) newest: LogId,
+    pub(crate) newest: LogId,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Survivor<'a> {
-    pub(super) end: SurvivorEnd,
+pub(crate) struct Survivor<'a> {
+    pub(crate) end: SurvivorEnd,
     /// `None` for an entry outside its log.
-    pub(super) chain: &'a dyn Fn(Index) -> Option<u64>,
+    pub(crate) chain: &'a dyn Fn(Index) -> Option<u64>,
 }
 
 /// Whether a segment's next entry continues the entry with this index and chain hash. `None` if the
 /// segment cannot be read, for example without its key.
-pub(super) type Continues<'a> = &'a dyn Fn(&Segment, u64, u64) -> Option<bool>;
+pub(crate) type Continues<'a> = &'a dyn Fn(&Segment, u64, u64) -> Option<bool>;
 
 /// The uploads to use. `named` has the chain hashes that the archive's objects give, by index.
-pub(super) fn choose<'a>(
+pub(crate) fn choose<'a>(
     uploads: &'a [Upload],
     named: BTreeMap<u64, u64>,
     survivor: Option<Survivor<'a>>,

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::branches::{Survivor, Upload, choose};
 use crate::listing::Listing;
 use crate::restore::Archive;
 use crate::source::ReadAhead;
+use crate::witness::{Survivor, Upload, choose};
 use archive_engine::Fault;
 use archive_engine::inventory::{Inventory, Listed};
 use archive_engine::layout::Segment;
