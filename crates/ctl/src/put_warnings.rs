@@ -74,7 +74,7 @@ pub(super) async fn check_boolean(
     value: &[u8],
 ) -> Result<(), Failure> {
     let word = value.trim_ascii();
-    // An import takes these two for text, such as a country's code. Over a Boolean they are not.
+    // An import accepts `NO` and `OFF` as text, such as a country code. In place of a Boolean they mean false.
     if !formats::is_word_for_false(word) && !matches!(word, b"NO" | b"OFF") {
         return Ok(());
     }

@@ -155,7 +155,7 @@ pub(super) enum Decision {
     NoTarget,
 }
 
-/// A voter that is no follower.
+/// A voter other than the followers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Other {
     Leader,

@@ -73,7 +73,7 @@ pub(super) struct Witness {
     last_ticket: u64,
     /// The ticking time before which this leader replaces no witness.
     new_id_at_us: u64,
-    /// The tick since which that change waits for evidence.
+    /// The tick at which the change to a new ID began to wait for evidence that the voters store entries.
     new_id_since: Option<u64>,
 }
 
@@ -94,10 +94,10 @@ impl<W> Core<W> {
         let Some(process) = packet.process else { return Ok(()) };
         let membership = self.raft.membership();
         let is_new = self.witness.processes.get(&packet.from) != Some(&process);
-        if is_new && !membership.knows(packet.from, packet.incarnation) {
-            return Ok(());
-        }
         if is_new {
+            if !membership.knows(packet.from, packet.incarnation) {
+                return Ok(());
+            }
             self.witness.processes.retain(|id, _| membership.addresses.contains_key(id));
             self.witness.processes.insert(packet.from, process);
         }
@@ -151,7 +151,7 @@ impl<W> Core<W> {
         done: Done,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        // The result must meet Raft in its current state, which damage may have changed.
+        // Report any new damage first, so that a vote cannot elect a node that is no longer able to lead.
         self.report_health(actions)?;
         let receive = |protocol: &mut Protocol, facts: &Facts<'_>| {
             protocol.receive(done.ticket, done.outcome, facts)
@@ -265,10 +265,9 @@ impl<W> Core<W> {
     /// A lost witness is never refilled, because a delayed request could then pass for its state.
     fn replace_lost_witness(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let waiting_since = self.witness.new_id_since.take();
-        let Some(protocol) = self.witness.active.as_ref().map(|it| &it.protocol) else {
+        let Some(loss) = self.witness_protocol().and_then(Protocol::needs_new_id) else {
             return Ok(());
         };
-        let Some(loss) = protocol.needs_new_id() else { return Ok(()) };
         if self.ticking_us() < self.witness.new_id_at_us {
             return Ok(());
         }
@@ -301,7 +300,7 @@ impl<W> Core<W> {
         self.witness_protocol().is_some_and(Protocol::lacks_last)
     }
 
-    /// Whether new writes would only wait, because a solo leader's upload does.
+    /// Whether this solo leader's upload has been pending for so long that it rejects new writes.
     pub(super) fn is_upload_overdue(&self) -> bool {
         self.witness_protocol().is_some_and(|it| it.is_upload_overdue(self.ticking_us()))
     }
@@ -313,10 +312,13 @@ impl<W> Core<W> {
         })
     }
 
+    fn is_paired_with_record(&self) -> bool {
+        self.raft.standing() == Some(Standing::Paired) && self.witness_names_both()
+    }
+
     /// Whether the partner could take over from this leader, as far as the leader can tell.
     pub(super) fn has_witness_for_partner(&self) -> bool {
-        self.raft.standing() == Some(Standing::Paired)
-            && self.witness_names_both()
+        self.is_paired_with_record()
             && self.witness_protocol().is_some_and(|it| it.has_access(self.ticking_us()))
     }
 
@@ -331,7 +333,7 @@ impl<W> Core<W> {
             id: protocol.id(),
             standing: self.raft.standing(),
             is_ready: self.is_fit_to_take_over() && protocol.has_access(facts.now_us),
-            names_both: self.raft.standing() == Some(Standing::Paired) && self.witness_names_both(),
+            names_both: self.is_paired_with_record(),
             holder: record.map(|record| record.holder),
             grants_vote: record.is_some_and(|it| checks::grants_vote(it, facts.own, has_last)),
             lacks_last: record.is_some() && !has_last,

@@ -66,18 +66,18 @@ pub(super) struct Protocol {
     access: Access,
     /// The highest number that this process has read or appended.
     seen: u64,
-    /// What it last found, and at which monotonic time.
+    /// The newest record or the witness's loss, and the monotonic time at which this process saw it.
     newest: Option<(Result<Record, Loss>, u64)>,
     /// The process that a paired record has named together with this one.
     named_partner: Option<NamedProcess>,
     /// A record's last entry, without which this node must not lead.
     missing: Option<Last>,
-    /// The term in which this leader has chosen the ID, until it begins the sequence. No other may.
+    /// The term in which this leader chose the ID, until it creates the marker. No other leader may create it.
     begins_in: Option<Term>,
     /// The newest read round when a record named neither process. If the partner confirms a later one,
     /// both still run, so a copy of the cluster has written that record.
     suspects_copy_since: Option<u64>,
-    /// Its current wish for the vote has caused a read.
+    /// A read was scheduled since this node began to want the vote.
     has_asked: bool,
     read_at_us: u64,
     test_at_us: u64,
