@@ -14,9 +14,10 @@ use replica::node::{DataDir, Handle, MemberChange, Node};
 use service::Resources;
 use settings::{Config, Peer};
 use store::disk::LinuxDisk;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use crate::client::runtime;
 use crate::support::client::Client;
 use crate::support::process::{free_port, wait};
 use crate::support::timing::{DEADLINE, apply_timeouts};
@@ -27,10 +28,6 @@ struct Running {
     node: Node,
     backups: archive::BackupThreads,
     runtime: Runtime,
-}
-
-fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }
 
 impl Running {

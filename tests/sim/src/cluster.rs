@@ -38,6 +38,7 @@ mod nodes;
 mod pair;
 mod requests;
 mod set_back;
+mod situations;
 mod sweeps;
 mod tasks;
 mod time;
@@ -371,8 +372,8 @@ impl Report {
         self.minority.add(&other.minority);
         self.copies.add(&other.copies);
         self.managed.add(&other.managed);
-        self.archive.add(&other.archive);
-        self.pair.add(&other.pair);
+        self.archive.0.add(&other.archive.0);
+        self.pair.0.add(&other.pair.0);
         self.events += other.events;
         self.operations += other.operations;
         self.unknown += other.unknown;

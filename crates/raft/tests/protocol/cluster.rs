@@ -575,7 +575,6 @@ fn parse_members(fields: &[&str]) -> Membership {
         learners: ids("learners"),
         promote: ids("promote"),
         incarnations: lives.collect(),
-        witness: None,
         ..Membership::default()
     }
 }

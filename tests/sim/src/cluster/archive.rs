@@ -22,6 +22,7 @@ use archive_engine::Timing;
 use testing::Rng;
 
 use super::members::SLOTS;
+use super::situations::Situations;
 use super::{Plan, Sim, Violation};
 use history::History;
 use host::{Files, SimHost};
@@ -134,29 +135,19 @@ const SITUATIONS: &[(&str, u64)] = &[
 
 /// How often each of the [`SITUATIONS`] occurred.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ArchiveReport(BTreeMap<&'static str, u64>);
+pub(crate) struct ArchiveReport(pub(super) Situations);
 
 impl ArchiveReport {
-    pub(crate) fn add(&mut self, other: &Self) {
-        for (situation, count) in &other.0 {
-            *self.0.entry(situation).or_default() += count;
-        }
-    }
-
-    pub(crate) fn count(&self, situation: &str) -> u64 {
-        self.0.get(situation).copied().unwrap_or(0)
-    }
-
     /// A few seeds have most occurrences of a rare situation, so any change can lose them. The
     /// reports of `further` seeds then count too.
     pub(crate) fn assert_exercised(mut self, seeds: u64, mut further: impl Iterator<Item = Self>) {
         for (situation, least) in SITUATIONS {
-            while self.count(situation) < least * seeds / 100
+            while self.0.count(situation) < least * seeds / 100
                 && let Some(report) = further.next()
             {
-                self.add(&report);
+                self.0.add(&report.0);
             }
-            let count = self.count(situation);
+            let count = self.0.count(situation);
             assert!(count >= least * seeds / 100, "{situation}: only {count} in {seeds} seeds");
         }
     }
@@ -265,7 +256,7 @@ impl Sim {
     }
 
     fn count(&mut self, situation: &'static str) {
-        *self.report.archive.0.entry(situation).or_default() += 1;
+        self.report.archive.0.record(situation, 1);
     }
 }
 

@@ -58,9 +58,8 @@ impl Sim {
                 }
             }
             5 => {
-                self.nodes[node].paused = self.nodes[node].core.is_some();
                 let length = 50_000 + self.rng.below(1_500_000);
-                self.later(length, Happening::Resume { node });
+                self.pause_for(node, length);
             }
             6 | 7 => self.partition(node),
             8 => {
@@ -196,20 +195,37 @@ impl Sim {
     }
 
     pub(super) fn partition(&mut self, node: usize) {
+        self.isolate(node);
+        self.heal_later();
+    }
+
+    pub(super) fn cut_for(&mut self, node: usize, length_us: u64) {
+        self.isolate(node);
+        self.heal_after(length_us);
+    }
+
+    fn isolate(&mut self, node: usize) {
         for other in 0..self.nodes.len() {
             if other != node {
                 self.cut[node][other] = true;
                 self.cut[other][node] = true;
             }
         }
-        self.heal_later();
     }
 
     pub(super) fn heal_later(&mut self) {
-        self.cuts += 1;
         let length = 200_000 + self.rng.below(3_000_000);
-        let cut = self.cuts;
-        self.later(length, Happening::Heal { cut });
+        self.heal_after(length);
+    }
+
+    fn heal_after(&mut self, length_us: u64) {
+        self.cuts += 1;
+        self.later(length_us, Happening::Heal { cut: self.cuts });
+    }
+
+    pub(super) fn pause_for(&mut self, node: usize, length_us: u64) {
+        self.nodes[node].paused = self.nodes[node].core.is_some();
+        self.later(length_us, Happening::Resume { node });
     }
 
     pub(super) fn uncut(&mut self) {

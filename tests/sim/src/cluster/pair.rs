@@ -14,10 +14,9 @@ mod oracle;
 mod races;
 mod trials;
 
-use std::collections::BTreeMap;
-
 use testing::Rng;
 
+use super::situations::Situations;
 use super::{Plan, Sim, Violation};
 pub(super) use oracle::UNSURVIVABLE;
 
@@ -124,26 +123,16 @@ const SITUATIONS: &[(&str, u64)] = &[
 
 /// How often each situation occurred.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PairReport(BTreeMap<&'static str, u64>);
+pub(crate) struct PairReport(pub(super) Situations);
 
 impl PairReport {
-    pub(crate) fn add(&mut self, other: &Self) {
-        for (situation, count) in &other.0 {
-            *self.0.entry(situation).or_default() += count;
-        }
-    }
-
-    fn count(&self, situation: &str) -> u64 {
-        self.0.get(situation).copied().unwrap_or(0)
-    }
-
     pub(crate) fn assert_exercised(&self, seeds: u64) {
         let trials = all_trials().map(|(name, _)| (*name, 1));
         for (situation, least) in SITUATIONS.iter().copied().chain(trials) {
-            let count = self.count(situation);
+            let count = self.0.count(situation);
             assert!(count >= (least * seeds / 100).max(1), "{situation}: {count} in {seeds} seeds");
         }
-        let excused = self.count(UNSURVIVABLE);
+        let excused = self.0.count(UNSURVIVABLE);
         assert!(excused <= seeds / 20, "{excused} of {seeds} seeds ended early");
     }
 }
@@ -169,9 +158,7 @@ impl Sim {
     }
 
     fn count_situation(&mut self, situation: &'static str, count: u64) {
-        if count > 0 {
-            *self.report.pair.0.entry(situation).or_default() += count;
-        }
+        self.report.pair.0.record(situation, count);
     }
 
     pub(super) fn start_pair(&mut self) {

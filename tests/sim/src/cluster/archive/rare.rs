@@ -24,7 +24,7 @@ fn first_seed_with(situation: &str, sim: impl Fn(u64) -> Sim) {
 fn first_seeds_with(count: usize, situation: &str, sim: impl Fn(u64) -> Sim) {
     let has_situation = |seed: &u64| {
         let report = sim(*seed).run().unwrap_or_else(|why| panic!("seed {seed}: {}", why.0));
-        report.archive.count(situation) > 0
+        report.archive.0.count(situation) > 0
     };
     let seeds: Vec<_> = (1..=SEEDS).filter(has_situation).take(count).collect();
     assert_eq!(seeds.len(), count, "too few seeds have {situation}");
@@ -73,7 +73,7 @@ fn pruned_backups_are_not_reported_as_lost() {
         });
         sim.spawn(None, async |task| {
             let deletions =
-                |sim: &mut Sim| sim.report.archive.count("requests to delete full backups");
+                |sim: &mut Sim| sim.report.archive.0.count("requests to delete full backups");
             while task.is_chaos() {
                 let before = task.with(deletions).await;
                 await_state(&task, move |sim| deletions(sim) > before).await;

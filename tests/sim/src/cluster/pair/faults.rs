@@ -12,9 +12,18 @@ use crate::cluster::set_back::Older;
 use crate::cluster::tasks::Task;
 use crate::cluster::{Happening, Sim, Violation, Wait, node_of};
 use crate::scripted::PATIENCE;
+use BucketDamage::{Emptied, MarkerDeleted, RecordCorrupted, RolledBack};
 
 /// An older state of each node's disk, and the number of committed configurations at that time.
 pub(super) type Images = [Option<(SimDisk, usize)>; SLOTS];
+
+#[derive(Clone, Copy)]
+pub(super) enum BucketDamage {
+    Emptied,
+    MarkerDeleted,
+    RecordCorrupted,
+    RolledBack,
+}
 
 /// Brings the cluster to two voters with a witness, again and again.
 pub(super) async fn operate(task: Task) {
@@ -93,8 +102,9 @@ impl Sim {
                 }
             }
             6 | 7 if plan.losses => {
-                let kind = self.rng.below(4);
-                self.damage_bucket(kind);
+                let damage =
+                    [Emptied, MarkerDeleted, RecordCorrupted, RolledBack][self.rng.index(4)];
+                self.damage_bucket(damage);
             }
             8 | 9 if plan.rollbacks => self.roll_back(node),
             // The other node misses both a takeover and the rollback that follows it.
@@ -127,20 +137,6 @@ impl Sim {
         self.stop(node);
         let lifetime = self.nodes[node].lifetime;
         self.later(length_us, Happening::Restart { node, lifetime });
-    }
-
-    fn pause_for(&mut self, node: usize, length_us: u64) {
-        self.nodes[node].paused = self.nodes[node].core.is_some();
-        self.later(length_us, Happening::Resume { node });
-    }
-
-    pub(super) fn cut_for(&mut self, node: usize, length_us: u64) {
-        for other in (0..SLOTS).filter(|other| *other != node) {
-            self.cut[node][other] = true;
-            self.cut[other][node] = true;
-        }
-        self.cuts += 1;
-        self.later(length_us, Happening::Heal { cut: self.cuts });
     }
 
     pub(super) fn take_pair_image(&mut self, node: usize) {
@@ -185,29 +181,28 @@ impl Sim {
         self.note_situation("rolled-back disks");
     }
 
-    /// Damages the bucket in one of four ways.
-    pub(super) fn damage_bucket(&mut self, kind: u64) {
+    pub(super) fn damage_bucket(&mut self, damage: BucketDamage) {
         let (Some(id), true) = (self.ruling().witness, self.may_lose_a_copy()) else { return };
         let bucket = &mut self.pair.bucket;
         let sequence = bucket.sequences.get_mut(&id).expect("it is intact");
         let newest = Name { id, number: sequence.highest };
-        let situation = match kind {
-            0 => {
+        let situation = match damage {
+            Emptied => {
                 bucket.objects.clear();
                 bucket.sequences.values_mut().for_each(|it| it.is_destroyed = true);
                 "emptied buckets"
             }
-            1 => {
+            MarkerDeleted => {
                 bucket.objects.remove(&Name::marker(id));
                 sequence.is_destroyed = true;
                 "deleted markers"
             }
-            2 => {
+            RecordCorrupted => {
                 bucket.objects.insert(newest, "corrupt".into());
                 sequence.damaged_at_us = Some(self.now);
                 "corrupt records"
             }
-            _ => {
+            RolledBack => {
                 // A node that has not seen a takeover must not find the bucket without it.
                 let [.., (previous, _), (last, _)] = &sequence.appended[..] else { return };
                 let is_takeover =

@@ -4,6 +4,7 @@
 use engine::Event;
 use engine::witness::{Holder, Name};
 
+use super::faults::BucketDamage;
 use super::trials::{SECOND_US, Trial, require};
 use crate::cluster::{Sim, Violation, Wait, id_of};
 
@@ -103,7 +104,7 @@ impl Sim {
     fn empty_during_vote(&mut self, leader: usize, partner: usize) -> Result<(), Violation> {
         self.take_down(leader, true);
         self.wait_for_campaign(partner)?;
-        self.damage_bucket(0);
+        self.damage_bucket(BucketDamage::Emptied);
         self.run_until(self.now + 3 * SECOND_US)?;
         require(self.leader().is_none(), "a lost witness has voted")?;
         self.bring_back()?;

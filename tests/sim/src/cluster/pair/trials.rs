@@ -9,6 +9,7 @@ use engine::witness::{self, Holder, Name, NamedProcess, READ_VALIDITY, Record, S
 use engine::{Answer, Event, Unavailable, WriteError};
 
 use super::bucket::SimStore;
+use super::faults::BucketDamage::{Emptied, MarkerDeleted, RecordCorrupted};
 use crate::cluster::members::SLOTS;
 use crate::cluster::{Sim, Violation, checks, node_of};
 
@@ -95,6 +96,12 @@ impl Sim {
         Ok(())
     }
 
+    fn catches_up(&mut self, node: usize) -> Result<(), Violation> {
+        self.holds_within(RECOVERY_US, "catching up", |sim| {
+            sim.nodes[node].durable >= sim.committed
+        })
+    }
+
     fn tolerates_within(&mut self, limit_us: u64) -> Result<(), Violation> {
         self.holds_within(limit_us, "regaining the tolerance", |sim| {
             let is_intact = sim.sequence().is_some_and(|it| it.intact_record().is_some());
@@ -159,11 +166,9 @@ impl Sim {
         self.take_down(node, is_noticed);
         self.serves_within(limit_us)?;
         self.bring_back()?;
-        self.holds_within(RECOVERY_US, "catching up", |sim| {
-            sim.nodes[node].durable >= sim.committed
-        })?;
+        self.catches_up(node)?;
         // The probation is longer if the chaos has taken the same process away before.
-        let is_first_loss = self.report.pair.count("takeovers") == 1;
+        let is_first_loss = self.report.pair.0.count("takeovers") == 1;
         self.tolerates_within(if is_first_loss { 3 * SECOND_US } else { RECOVERY_US })
     }
 
@@ -188,9 +193,7 @@ impl Sim {
         self.take_down(partner, true);
         self.serves_within(SECOND_US)?;
         self.bring_back()?;
-        self.holds_within(RECOVERY_US, "catching up", |sim| {
-            sim.nodes[partner].durable >= sim.committed
-        })?;
+        self.catches_up(partner)?;
         self.run_until(self.now + 5 * STEP_US)?;
         self.event(leader, Event::StepDown)?;
         self.holds_within(2 * SECOND_US, "handing over", |sim| sim.leader() == Some(partner))?;
@@ -209,8 +212,9 @@ impl Sim {
     }
 
     fn lose_witness(&mut self, _: usize, _: usize) -> Result<(), Violation> {
-        let (id, kind) = (self.ruling().witness, self.rng.below(3));
-        self.damage_bucket(kind);
+        let id = self.ruling().witness;
+        let damage = [Emptied, MarkerDeleted, RecordCorrupted][self.rng.index(3)];
+        self.damage_bucket(damage);
         self.serves_within(SECOND_US / 2)?;
         self.tolerates_within(22 * SECOND_US)?;
         require(self.ruling().witness != id, "the witness was refilled")
