@@ -138,6 +138,12 @@ class Store(ABC):
 
     def start(self, node: int) -> None:
         """The start of the last missing node waits until all are ready; fewer may not be able to serve."""
+        self.spawn(node)
+        if len(self.processes) == len(self.urls):
+            self.wait_until_ready()
+
+    def spawn(self, node: int) -> None:
+        """Starts the process, and does not wait."""
         if not is_free(self.ports[node]):
             raise RuntimeError(f"somebody else listens at {self.urls[node]}")
         with self.log(node).open("ab") as log:
@@ -145,8 +151,6 @@ class Store(ABC):
                 [*self.launcher(node), *self.arguments(node)], cwd=self.folder,
                 env={**environment(), **self.settings, **self.node_settings.get(node, {})},
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        if len(self.processes) == len(self.urls):
-            self.wait_until_ready()
 
     def kill(self, node: int) -> None:
         process = self.processes.pop(node)

@@ -14,7 +14,10 @@ from tests.support.nodes import DIRECT, Mmapd, get, wait_for
 
 # Version 4.18 blocks uploads for its first 15 s, and has sockets in /tmp that concurrent runs would share.
 VERSION = "4.09"
-WEED = ROOT / f"target/tools/seaweedfs-{VERSION}/bin/weed"
+# The manual requires this version for a witness.
+WITNESS_VERSION = "4.18"
+# Runs the command that follows with the current directory as its /tmp. The program itself may be below the real /tmp.
+PRIVATE_TMP = ["unshare", "--mount", "sh", "-ec", 'exec 3<"$0"; mount --bind . /tmp; cd /tmp; exec /proc/self/fd/3 "$@"']
 ENDPOINT = "http://127.0.0.1:8333"
 KEY_ID, SECRET = "test-id", "test-secret"
 KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
@@ -22,9 +25,13 @@ KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
 DOMAIN = "s3.test"
 
 
-def install_seaweedfs() -> None:
-    if not WEED.exists():
-        run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", f"seaweedfs={VERSION}")
+def weed(version: str) -> Path:
+    return ROOT / f"target/tools/seaweedfs-{version}/bin/weed"
+
+
+def install_seaweedfs(version: str = VERSION) -> None:
+    if not weed(version).exists():
+        run("micromamba", "create", "-y", "-p", weed(version).parents[1], "-c", "conda-forge", f"seaweedfs={version}")
 
 
 def isolate(module: str, install: Callable[[], None] = install_seaweedfs) -> None:
@@ -40,21 +47,22 @@ def isolate(module: str, install: Callable[[], None] = install_seaweedfs) -> Non
 class SeaweedFs:
     """Serves the bucket `backups`. Its ports are fixed, so call `isolate` first."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
+    def __init__(self, directory: Path, version: str = VERSION) -> None:
+        self.directory, self.version = directory, version
 
     def __enter__(self) -> Self:
         keys = [{"accessKey": key_id, "secretKey": secret} for key_id, secret in KEYS.items()]
         identity = {"name": "test", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
         (self.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        program, launcher = weed(self.version), [] if self.version == VERSION else PRIVATE_TMP
         with (self.directory / "weed.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [WEED, "server", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
+                [*launcher, program, "server", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
                  "-master.volumeSizeLimitMB=1024", "-volume.max=64", "-s3", "-s3.config=s3.json",
                  "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", f"-s3.domainName={DOMAIN}"],
                 cwd=self.directory, stdout=log, stderr=log)
         wait_for(lambda: get(f"{ENDPOINT}/healthz") is not None, "SeaweedFS is ready")
-        run(WEED, "shell", "-master=127.0.0.1:9333", typed="s3.bucket.create -name backups\n", cwd=self.directory)
+        run(program, "shell", "-master=127.0.0.1:9333", typed="s3.bucket.create -name backups\n", cwd=self.directory)
         return self
 
     def __exit__(self, *_: object) -> None:

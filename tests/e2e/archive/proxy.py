@@ -40,10 +40,17 @@ class Request:
     key: str
     #: The names are in lower case.
     headers: dict[str, str]
+    #: The sender's IP address.
+    client: str
 
     @property
     def key_id(self) -> str:
         return self.headers.get("authorization", "").partition("Credential=")[2].partition("/")[0]
+
+    @property
+    def appends_record(self) -> bool:
+        """Whether it creates one of a witness's records."""
+        return self.action == "PUT" and bool(re.search(r"/witness/\w+/\d{20}$", self.key))
 
 
 @dataclass(frozen=True)
@@ -62,15 +69,17 @@ SLOW_DOWN = Fault(503, "SlowDown", "Please reduce your request rate.")
 DISCONNECT = Fault(0, "disconnect")
 #: Sends half of the response, and then nothing.
 STALL = Fault(0, "stall")
+#: Performs the request, and then closes the connection without a response.
+LOSE_RESPONSE = Fault(0, "lose response")
 
 
 class Server(ThreadingHTTPServer):
-    """Serves on a free port of loopback while it is entered."""
+    """Serves on a free port, by default of loopback, while it is entered."""
 
     request_queue_size = 256
 
-    def __init__(self, handler: type[BaseHTTPRequestHandler]) -> None:
-        super().__init__(("127.0.0.1", 0), handler)
+    def __init__(self, handler: type[BaseHTTPRequestHandler], address: str = "127.0.0.1") -> None:
+        super().__init__((address, 0), handler)
 
     def __enter__(self) -> Self:
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -87,8 +96,8 @@ class Proxy(Server):
     #: Rejects overwrites and deletions, and loses the response to each upload that it stores.
     write_once = False
 
-    def __init__(self, certificates: Path | None = None) -> None:
-        super().__init__(Forwarder)
+    def __init__(self, certificates: Path | None = None, address: str = "127.0.0.1") -> None:
+        super().__init__(Forwarder, address)
         #: Seconds that each request waits.
         self.latency = 0.0
         #: Bytes per second for each body, or 0 for no limit.
@@ -107,7 +116,7 @@ class Proxy(Server):
         if certificates:
             self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             self.tls.load_cert_chain(certificates / "s3.pem", certificates / "s3.key")
-        self.endpoint = f"{'https' if self.tls else 'http'}://127.0.0.1:{self.server_port}"
+        self.endpoint = f"{'https' if self.tls else 'http'}://{address}:{self.server_port}"
 
     def policy(self, request: Request) -> Fault | None:
         headers = request.headers
@@ -154,7 +163,7 @@ class Forwarder(BaseHTTPRequestHandler):
         query = dict(parse_qsl(url.query))
         action = "LIST" if "list-type" in query else "DELETE" if self.command == "POST" else self.command
         key = unquote(url.path).split("/", 1 if f".{DOMAIN}" in headers["host"] else 2)[-1]
-        request = Request(action, query.get("prefix", key), headers)
+        request = Request(action, query.get("prefix", key), headers, self.client_address[0])
         self.server.requests.append(request)
         length = int(headers.get("content-length", 0))
         body = b"".join(self.paced(self.rfile.read(min(STEP, length - at))) for at in range(0, length, STEP))
@@ -164,7 +173,7 @@ class Forwarder(BaseHTTPRequestHandler):
             fault = fault or Fault(200 if action == "DELETE" else 403, "AccessDenied", "The object is immutable.")
         if fault == DISCONNECT:
             self.close_connection = True
-        elif fault and fault != STALL:
+        elif fault and fault not in (STALL, LOSE_RESPONSE):
             named = [("x-amz-bucket-region", fault.region)] if fault.region else []
             self.respond(fault.status, named, error_document(fault, headers, body))
         else:
@@ -172,6 +181,8 @@ class Forwarder(BaseHTTPRequestHandler):
             response = self.upstream.getresponse()
             if self.server.write_once and action == "PUT" and response.status == 200:
                 self.server.stored.add(key)
+                fault = LOSE_RESPONSE
+            if fault == LOSE_RESPONSE:
                 self.close_connection = True
                 return
             self.respond(response.status, response.getheaders(), response.read(), stalls=fault == STALL)
