@@ -19,6 +19,8 @@ WITNESS_VERSION = "4.18"
 # Runs the command that follows with the current directory as its /tmp. The program itself may be below the real /tmp.
 PRIVATE_TMP = ["unshare", "--mount", "sh", "-ec", 'exec 3<"$0"; mount --bind . /tmp; cd /tmp; exec /proc/self/fd/3 "$@"']
 ENDPOINT = "http://127.0.0.1:8333"
+# The bucket in the server's file API, which needs no signature.
+FILE_API = "http://127.0.0.1:8888/buckets/backups"
 KEY_ID, SECRET = "test-id", "test-secret"
 KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
 # Hosts below it name a bucket.
@@ -63,6 +65,10 @@ class SeaweedFs:
                 cwd=self.directory, stdout=log, stderr=log)
         wait_for(lambda: get(f"{ENDPOINT}/healthz") is not None, "SeaweedFS is ready")
         run(program, "shell", "-master=127.0.0.1:9333", typed="s3.bucket.create -name backups\n", cwd=self.directory)
+        if self.version != VERSION:
+            # The first upload may pass before the server blocks.
+            for _ in range(3):
+                put_object("ready", b"x")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -70,10 +76,12 @@ class SeaweedFs:
         self.process.wait()
 
 
+def put_object(key: str, content: bytes) -> None:
+    DIRECT.open(urllib.request.Request(f"{FILE_API}/{key}", content, method="PUT"), timeout=60).close()
+
+
 def copy_object(key: str, to: str) -> None:
-    """Copies an object of the bucket through the server's file API, which needs no signature."""
-    bucket = "http://127.0.0.1:8888/buckets/backups"
-    DIRECT.open(urllib.request.Request(f"{bucket}/{to}", get(f"{bucket}/{key}"), method="PUT"), timeout=60).close()
+    put_object(to, get(f"{FILE_API}/{key}"))
 
 
 def read(cluster: Mmapd, path: str) -> Any:
