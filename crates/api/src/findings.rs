@@ -113,7 +113,8 @@ const CHECK_MEMBER: &str =
 const CHECK_NETWORK: &str = "Check the network between them in both directions.";
 const FINISH_UPGRADE: &str =
     "Finish the upgrade; `mmapctl cluster upgrade` lists the remaining nodes.";
-const ADD_VOTERS: &str = "Three voters survive a failure, so add nodes.";
+const ADD_VOTERS: &str =
+    "Three voters survive a failure, and so do two with `mmapctl witness enable`.";
 const FREE_SPACE: &str =
     "Free space or grow the volume; `mmapctl du` shows whether the keys have grown.";
 const DELETE_KEYS: &str = "Delete keys or raise the quota; `mmapctl du` shows the largest folders.";
@@ -198,6 +199,9 @@ alarms! {
     Backup: "backup", "mmapdbackupfailing", None,
         observed: "reports that continuous backups are failing",
         remedy: Some(SHOW_BACKUPS);
+    WitnessFailing: "witness-failing", "mmapdwitnessfailing", None,
+        observed: "cannot use the witness",
+        remedy: None;
     OtherCluster: "other-cluster", "mmapdothercluster", Faulty,
         observed: "finds nodes of another cluster at the addresses of members",
         remedy: Some("Run `mmapctl status` with all endpoints, and stop the wrong cluster.");

@@ -25,8 +25,8 @@ use serde::{Deserialize, Serialize};
 pub struct Health {
     /// The summary of the findings.
     pub verdict: Verdict,
-    /// How many more voters can fail without losing the quorum. `null` without a leader or a quorum,
-    /// and during a membership change.
+    /// How many more voters can fail without losing the quorum. A witness counts as a voter. `null`
+    /// without a leader or a quorum, and during a membership change.
     pub tolerates: Option<u64>,
     /// The node that ran the checks. `mmapctl health` prints `null` if no node responded.
     pub node: Option<u64>,
@@ -195,6 +195,45 @@ pub struct Observations {
     pub is_catching_up: bool,
     /// Set on a leader while another voter would commit much sooner.
     pub slow_leader: Option<SlowLeader>,
+    /// `null` if the cluster has no witness.
+    pub witness: Option<WitnessEvidence>,
+}
+
+/// What a node knows about the witness.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct WitnessEvidence {
+    /// The witness's ID.
+    pub id: String,
+    /// Whether the node is fit to lead, and its last read and write of the witness succeeded.
+    pub is_ready: bool,
+    /// Set on a paired leader if the newest record names both running processes.
+    pub names_both: bool,
+    /// What the newest record that the node has read means for it. A follower reads one every 10 s.
+    pub vote: WitnessVote,
+    /// Why its requests to the witness are failing.
+    pub failure: Option<String>,
+    /// Why the witness gives no vote any more.
+    pub loss: Option<String>,
+}
+
+/// Whether the witness would let a node lead alone, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum WitnessVote {
+    /// It would.
+    Granted,
+    /// It has voted for the other node, which may have acknowledged writes since.
+    OtherNode,
+    /// The node has restarted since, so its disk may have been rolled back.
+    Restarted,
+    /// The node's log lacks the last entry that the witness has recorded.
+    LogBehind,
+    /// A recovery has withdrawn the vote from both nodes.
+    Revoked,
+    /// The node has found no valid record.
+    NoRecord,
 }
 
 /// A leader's comparison of itself with the fastest other voter.

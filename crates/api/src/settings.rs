@@ -118,3 +118,13 @@ pub struct BackupProbe {
     /// The object that it has written.
     pub object: String,
 }
+
+/// A member's result of a test in which two nodes create the same objects at once.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "errors": [null, "the object already exists"]
+})))]
+pub struct RaceResult {
+    /// For each object, why the member did not create it, or `null` if it did.
+    pub errors: Vec<Option<String>>,
+}

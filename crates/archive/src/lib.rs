@@ -51,7 +51,7 @@ pub use change_reader::Visitor;
 pub use changes::Replayed;
 pub use destination::Destination;
 pub use error::{Error, Remedy, Selector};
-pub use node::{BackupThreads, Probe, check_settings, is_location};
+pub use node::{BackupThreads, Probe, Race, check_settings, is_location};
 pub use replay::{Point, Target};
 pub use restore::{Archive, Reached};
 pub use source::Progress;

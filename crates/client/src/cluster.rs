@@ -12,7 +12,7 @@ use super::error::Error;
 use super::transport::Client;
 use api::answers::{
     self, CallerBody, ClusterBody, Compaction, Duplicate, Finding, Leader, LogBody, Replaced, Role,
-    ScrubBody, StatusBody,
+    ScrubBody, StatusBody, Witness,
 };
 use api::requests::{
     AdmittedIds, HandoverRequest, LeftOut, LogRequest, MemberPatch, MemberRole, MemberSet,
@@ -128,6 +128,9 @@ pub struct Members {
     pub told_by: u64,
     /// The members, ordered by id.
     pub members: Vec<Member>,
+    /// The third voter of two nodes, if they have one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witness: Option<Witness>,
 }
 
 /// The result of checking all files of a node.
@@ -217,6 +220,7 @@ impl From<ClusterBody> for Members {
             rules: answer.rules,
             told_by: answer.told_by,
             members: answer.members.into_iter().map(Member::from).collect(),
+            witness: answer.witness,
         }
     }
 }

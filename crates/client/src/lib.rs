@@ -85,12 +85,13 @@ mod txn;
 mod types;
 mod versions;
 mod watch;
+mod witness;
 
 pub use api::answers::{ArchiveRelation, Archives, ClusterArchive};
 pub use api::answers::{BackupRange, BackupRequested, BackupVerification, BackupsBody, FullBackup};
 pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Duplicate, Finding, Leader, Reason, Replaced,
-    Role,
+    Role, Witness, WitnessState,
 };
 pub use api::answers::{PastRevision, RevisionPage};
 pub use api::events::{ClusterEvent, ClusterEvents};

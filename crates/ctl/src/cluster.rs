@@ -11,7 +11,7 @@ use super::show;
 use super::{Common, Failure, Output, program};
 use api::findings::{Effect, Kind, MEMBER_UNREACHABLE};
 use api::show_duration;
-use client::{HealthFinding, Members, Role};
+use client::{HealthFinding, Members, Role, Witness, WitnessState};
 
 /// How long to wait for the status of a node. After that it is shown as unreachable.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -209,12 +209,26 @@ fn table(common: &Common, all: &Members, findings: &[HealthFinding]) -> Result<(
     };
     let rows: Vec<_> = all.members.iter().map(row).collect();
     show::table(&["ID", "URL", "ROLE", "STATE", "VOTER", "LAG", "LAST CONTACT", "VERSION"], &rows)?;
+    if let Some(witness) = &all.witness {
+        show::line(&describe_witness(witness))?;
+    }
     let changing = if all.changing { ", a change is in progress" } else { "" };
     let (term, node) = (all.term, all.told_by);
     show::line(&format!(
         "cluster {}, term {term}, as seen by node {node}{changing}",
         all.cluster_id
     ))
+}
+
+fn describe_witness(Witness { id, state, error }: &Witness) -> String {
+    let state = match state {
+        Some(WitnessState::Paired) => "the nodes are paired",
+        Some(WitnessState::Pairing) => "the nodes are pairing",
+        Some(WitnessState::Solo) => "the leader serves alone",
+        None => "no leader responds",
+    };
+    let error = error.as_ref().map(|why| format!("; failing: {why}")).unwrap_or_default();
+    show::text(format!("witness {id}: {state}{error}").as_bytes())
 }
 
 /// Add, change and remove members.

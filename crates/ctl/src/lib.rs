@@ -62,6 +62,7 @@ mod undo;
 mod usage;
 mod variables;
 mod whoami;
+mod witness;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -368,6 +369,9 @@ pub enum Command {
     /// Add, change and remove members.
     #[command(subcommand)]
     Member(cluster::Member),
+    /// Let two nodes use their backup destination as a third voter.
+    #[command(subcommand)]
+    Witness(witness::Witness),
     /// Show the leader, or transfer leadership.
     Leader(cluster::Leader),
     /// List and change the settings that all members share.
@@ -434,6 +438,7 @@ impl Command {
             | Self::Lock(_)
             | Self::Cluster(_)
             | Self::Member(_)
+            | Self::Witness(_)
             | Self::JoinToken(_)
             | Self::Ca(_)
             | Self::Leader(_)
@@ -469,7 +474,7 @@ impl Command {
         }
         let any =
             if self.needs_one_cluster() { &check_same_cluster(common).await? } else { common };
-        if matches!(self, Self::Member(_)) {
+        if matches!(self, Self::Member(_) | Self::Witness(_)) {
             self.dispatch(common, any, reader).await?;
             contexts::learn_members(any).await;
             return Ok(());
@@ -531,6 +536,7 @@ impl Command {
             Self::Cluster(it) => it.run(any).await,
             Self::Bootstrap(it) => it.run(common).await,
             Self::Member(it) => it.run(any).await,
+            Self::Witness(it) => it.run(any).await,
             Self::Login(it) => it.run(common).await,
             Self::Context(it) => it.run(common),
             Self::JoinToken(it) => it.run(any).await,

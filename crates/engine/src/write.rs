@@ -88,9 +88,15 @@ pub enum Unavailable {
     )]
     FilesDisplaced,
     /// Only for writes, on a leader whose upload to the witness has waited for seconds.
-    #[error("the other node is down, and the witness stores no writes; run `mmapctl health`")]
+    #[error("{}", Self::WITNESS_FAILING)]
     WitnessFailing,
     /// The cluster's successor has responded at a member's address.
     #[error("a recovery has replaced this node's cluster; its /readyz says what to do")]
     Superseded,
+}
+
+impl Unavailable {
+    /// The text of [`Self::WitnessFailing`].
+    pub const WITNESS_FAILING: &str =
+        "the other node is down, and the witness stores no writes; run `mmapctl health`";
 }

@@ -1,15 +1,17 @@
-//! Tests new backup settings from every voter, before the cluster stores them.
+//! Tests new backup settings from every voter, before the cluster stores them, and a destination from
+//! two nodes, before it gets a witness.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::leader_error;
-use api::settings::{BackupProbe, SettingChanges};
-use archive::{Fault, Probe};
+use api::settings::{BackupProbe, RaceResult, SettingChanges};
+use archive::{Fault, Probe, Race};
 use replica::node::NodeId;
 use replica::tasks;
 use settings::cluster::Stored;
@@ -18,6 +20,14 @@ use settings::cluster::Stored;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Added for a request to another node, so that its own explanation arrives first.
 const RELAY_MARGIN: Duration = Duration::from_secs(2);
+
+/// The longest time that [`check_witness`] takes.
+pub(crate) const WITNESS_TIMEOUT: Duration = TIMEOUT.saturating_mul(7);
+/// Why a node with automatic membership takes no witness.
+pub(crate) const AUTOMATIC: &str =
+    "cluster.automatic replaces members by its own rules, which ignore a witness; use three nodes";
+const PROBE_PATH: &str = "/v1/raft/backup-probe";
+const RACE_PATH: &str = "/v1/raft/witness-probe";
 
 /// Rejects the settings `next` unless they are valid, and all voters can use a changed destination.
 pub(crate) async fn check_change(
@@ -45,30 +55,80 @@ pub(crate) async fn check_change(
         Ok(()) => ask_voters(context, &request).await.map_err(failed),
         Err(why) => Err(failed_here(why)),
     };
-    let ended = run(&probe, |probe| {
+    end(&probe, first).await;
+    result
+}
+
+async fn end(probe: &Arc<Probe>, first: String) {
+    let ended = run(probe, |probe| {
         probe.end(first);
         Ok(())
     });
     drop(ended.await);
+}
+
+/// Tests whether this node and `partner` share the destination of `settings`, and whether it can hold a
+/// witness.
+pub(crate) async fn check_witness(
+    context: &RequestContext,
+    settings: &Stored,
+    partner: u64,
+) -> Result<(), String> {
+    let own = context.handle.id();
+    let here = |why: String| format!("node {own}: {why}");
+    let probe = open_enabled(context, settings).await.map_err(here)?;
+    let first = run(&probe, Probe::begin).await.map_err(here)?;
+    let request = BackupProbe { settings: settings.clone(), node: own, object: first.clone() };
+    let tested = async {
+        ask(context, partner, PROBE_PATH, &request).await?;
+        let race = Arc::new(probe.race(&first).map_err(|why| here(why.to_string()))?);
+        let result = run_race(context, &race, partner, &request).await;
+        let ended = run(&race, |race| {
+            race.end();
+            Ok(())
+        });
+        drop(ended.await);
+        result
+    };
+    let result = tested.await;
+    end(&probe, first).await;
     result
+}
+
+async fn run_race(
+    context: &RequestContext,
+    race: &Arc<Race>,
+    partner: u64,
+    request: &BackupProbe,
+) -> Result<(), String> {
+    let (own, other) =
+        tokio::join!(run(race, |race| Ok(race.run())), ask(context, partner, RACE_PATH, request));
+    let (own, other) = (own?, other?);
+    let other = serde_json::from_slice(&other).map_err(|why| format!("node {partner}: {why}"))?;
+    run(race, move |race| race.check(&own, &other)).await
 }
 
 /// Asks the other voters to join the test. The error lists their problems.
 async fn ask_voters(context: &RequestContext, request: &BackupProbe) -> Result<(), String> {
     let status = context.handle.status();
     let others = status.members.iter().filter(|member| member.voter && !member.is_self);
-    let results = join_all(others.map(|member| ask(context, member.id, request))).await;
+    let results = join_all(others.map(|member| ask(context, member.id, PROBE_PATH, request))).await;
     let problems: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }
 
-async fn ask(context: &RequestContext, id: u64, request: &BackupProbe) -> Result<(), String> {
+/// Returns the body of a successful response.
+async fn ask(
+    context: &RequestContext,
+    id: u64,
+    path: &str,
+    request: &BackupProbe,
+) -> Result<Bytes, String> {
     let body = serde_json::to_vec(request).expect("plain data").into();
-    let path = "/v1/raft/backup-probe";
     let response = context.handle.relay(NodeId(id), "POST", path, body, TIMEOUT + RELAY_MARGIN);
     let response = response.await.map_err(|_| format!("node {id} is unreachable"))?;
-    if response.status == 204 {
-        return Ok(());
+    if matches!(response.status, 200 | 204) {
+        return Ok(response.body);
     }
     Err(format!("node {id}: {}", leader_error(&response.body).detail()))
 }
@@ -76,8 +136,7 @@ async fn ask(context: &RequestContext, id: u64, request: &BackupProbe) -> Result
 /// This node's part of a test that another node has begun.
 pub async fn join(context: &RequestContext, request: BackupProbe) -> Result<(), ApiError> {
     let BackupProbe { settings, node, object } = request;
-    let probe = open(context, &settings).await.map_err(ApiError::Unprocessable)?;
-    let probe = probe.ok_or_else(|| ApiError::Unprocessable("it has no backup.url".into()))?;
+    let probe = open_enabled(context, &settings).await.map_err(ApiError::Unprocessable)?;
     let found = run(&probe, move |probe| probe.join(&object)).await;
     found.map_err(ApiError::Unprocessable)?.ok_or_else(|| {
         ApiError::Unprocessable(format!(
@@ -86,15 +145,34 @@ pub async fn join(context: &RequestContext, request: BackupProbe) -> Result<(), 
     })
 }
 
+/// This node's part of the race in [`check_witness`].
+pub async fn join_race(
+    context: &RequestContext,
+    request: BackupProbe,
+) -> Result<RaceResult, ApiError> {
+    let joined = async {
+        if context.config.cluster.automatic {
+            return Err(AUTOMATIC.to_owned());
+        }
+        let probe = open_enabled(context, &request.settings).await?;
+        run(&probe, move |probe| Ok(probe.race(&request.object)?.run())).await
+    };
+    joined.await.map_err(ApiError::Unprocessable)
+}
+
+async fn open_enabled(context: &RequestContext, settings: &Stored) -> Result<Arc<Probe>, String> {
+    open(context, settings).await?.ok_or_else(|| "it has no backup.url".into())
+}
+
 async fn open(context: &RequestContext, settings: &Stored) -> Result<Option<Arc<Probe>>, String> {
     let backup_threads = context.backup_threads.clone();
     let settings = settings.clone();
     Ok(blocking(move || backup_threads.probe(&settings)).await?.map(Arc::new))
 }
 
-async fn run<T: Send + 'static>(
-    probe: &Arc<Probe>,
-    step: impl FnOnce(&Probe) -> Result<T, Fault> + Send + 'static,
+async fn run<P: Send + Sync + 'static, T: Send + 'static>(
+    probe: &Arc<P>,
+    step: impl FnOnce(&P) -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, String> {
     let probe = Arc::clone(probe);
     blocking(move || step(&probe)).await

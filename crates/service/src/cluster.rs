@@ -8,8 +8,11 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::outage::outage_hint;
 use super::peer_requests::{ClusterRequest, ask};
-use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
-use replica::node::{Alarm, MemberStatus, RoleName, Status, WAYS_TO_UPGRADE, WaitsFor};
+use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody, Witness, WitnessState};
+use raft::Standing;
+use replica::node::{
+    Alarm, MemberStatus, RoleName, Status, WAYS_TO_UPGRADE, WaitsFor, WitnessStatus,
+};
 use state::{PREVIOUS_RULES, RULES};
 
 pub fn own_status(context: &RequestContext) -> StatusBody {
@@ -56,6 +59,7 @@ pub fn alarms(context: &RequestContext) -> Vec<Alarm> {
         (Alarm::DuplicateMember, !context.handle.duplicate_members().is_empty()),
         (Alarm::Audit, context.audit.problem().is_some()),
         (Alarm::Backup, context.backup_threads.problem().is_some()),
+        (Alarm::WitnessFailing, status.witness.as_ref().and_then(witness_error).is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()
@@ -66,6 +70,19 @@ pub(crate) fn stalled(member: &MemberStatus) -> Option<api::answers::Stalled> {
         ms: it.duration_us / 1000,
         resource: it.resource.map(|resource| resource.as_str().to_owned()),
     })
+}
+
+fn witness_error(status: &WitnessStatus) -> Option<String> {
+    status.failure.clone().or_else(|| Some(status.loss?.to_string()))
+}
+
+pub(crate) fn witness(status: &WitnessStatus) -> Witness {
+    let state = status.standing.map(|standing| match standing {
+        Standing::Paired => WitnessState::Paired,
+        Standing::Pairing => WitnessState::Pairing,
+        Standing::Solo => WitnessState::Solo,
+    });
+    Witness { id: format!("{:016x}", status.id), state, error: witness_error(status) }
 }
 
 /// The cluster as this node knows it.
@@ -116,6 +133,7 @@ pub fn local(context: &RequestContext) -> ClusterBody {
         rules: status.rules,
         told_by: context.handle.id(),
         members: members.collect(),
+        witness: status.witness.as_ref().map(witness),
     }
 }
 
@@ -124,8 +142,8 @@ pub async fn from_leader(context: &RequestContext) -> ClusterBody {
     let own = local(context);
     let Some(leader) = own.leader.filter(|id| *id != own.node) else { return own };
     match ask(context, leader, &ClusterRequest).await.ok() {
-        Some(ClusterBody { node, leader, term, members, .. }) if leader == Some(node) => {
-            ClusterBody { leader, told_by: node, term, members, ..own }
+        Some(ClusterBody { node, leader, term, members, witness, .. }) if leader == Some(node) => {
+            ClusterBody { leader, told_by: node, term, members, witness, ..own }
         }
         Some(_) | None => own,
     }

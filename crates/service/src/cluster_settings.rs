@@ -122,6 +122,30 @@ pub async fn store(
     .await
 }
 
+/// Stores the backup settings that `next` adds to `current`. The caller has tested them.
+pub(crate) async fn store_tested(
+    operation: &Operation<'_>,
+    current: &Stored,
+    next: &Stored,
+) -> Result<(), ApiError> {
+    let config = &operation.context.config;
+    update(&operation.context.handle, operation.author(), operation.time_left(), |rows| {
+        let found = config.with_stored(&decode(rows)).backup;
+        if [current, next].iter().all(|it| config.with_stored(it).backup != found) {
+            return Err(changed_meanwhile());
+        }
+        let added = next.iter().filter(|(name, _)| !current.contains_key(*name));
+        rows.extend(added.map(|(name, text)| (name.clone().into(), text.clone().into())));
+        Ok(())
+    })
+    .await
+}
+
+fn changed_meanwhile() -> ApiError {
+    let why = "another request changed the backup settings meanwhile; review them and retry";
+    ApiError::Conflict(why.into())
+}
+
 async fn update<T>(
     handle: &Handle,
     author: &str,
@@ -243,9 +267,7 @@ pub async fn change(
     let stored = update(handle, operation.author(), timeout, |rows| {
         let Plan { stored, next_backup } = plan(operation, rows, changes)?;
         if changes_backups && next_backup != checked.next_backup {
-            let why =
-                "another request changed the backup settings meanwhile; review them and retry";
-            return Err(ApiError::Conflict(why.into()));
+            return Err(changed_meanwhile());
         }
         for (name, text) in changes {
             rows.remove(name.as_bytes());
@@ -295,7 +317,32 @@ fn plan(
             ApiError::Forbidden(format!("{why}; this change to {name} needs all permissions"))
         })?;
     }
+    check_witness_stays(context, &current, &stored)?;
     Ok(Plan { stored, next_backup })
+}
+
+/// The nodes apply a change at different times, and would then use different witnesses.
+fn check_witness_stays(
+    context: &RequestContext,
+    current: &Stored,
+    next: &Stored,
+) -> Result<(), ApiError> {
+    if context.handle.status().witness.is_none() {
+        return Ok(());
+    }
+    let in_use = used_by_archive(context);
+    let is_moved = |name: &&str| {
+        let used = in_use.get(*name).map_or("", String::as_str);
+        let text = next.get(*name);
+        text != current.get(*name) && !text.is_some_and(|text| is_equivalent(text, used))
+    };
+    match ["backup.url", "backup.endpoint"].into_iter().find(is_moved) {
+        Some(name) => Err(ApiError::Unprocessable(format!(
+            "{name} cannot change while the witness is stored there; run `mmapctl witness disable` \
+             first, and enable it again afterwards"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn describe(changes: &SettingChanges) -> String {

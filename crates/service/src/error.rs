@@ -501,6 +501,10 @@ impl From<ReadError> for ApiError {
 
 impl From<Unavailable> for ApiError {
     fn from(why: Unavailable) -> Self {
+        if why == Unavailable::WitnessFailing {
+            // No other node could do better, as without a quorum.
+            return Self::NoLeader(Unavailable::WITNESS_FAILING);
+        }
         Self::Draining(why.to_string())
     }
 }

@@ -54,6 +54,7 @@ pub mod timings;
 pub mod top;
 pub mod usage;
 pub mod watches;
+pub mod witness;
 mod writes;
 
 pub use context::{Disconnect, Origin, Replay, RequestContext};

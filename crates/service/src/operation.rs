@@ -36,6 +36,8 @@ pub(super) struct Relay {
     method: &'static str,
     path: String,
     body: Bytes,
+    /// How long the leader may work before the operation's timeout begins.
+    preparation: Duration,
 }
 
 impl Relay {
@@ -48,7 +50,13 @@ impl Relay {
             method,
             path: path.into(),
             body: serde_json::to_vec(body).expect("plain data").into(),
+            preparation: Duration::ZERO,
         }
+    }
+
+    /// For a request whose leader works this long before it calls [`Operation::restart_timeout`].
+    pub(super) fn with_preparation(self, preparation: Duration) -> Self {
+        Self { preparation, ..self }
     }
 }
 
@@ -124,6 +132,14 @@ impl<'a> Operation<'a> {
         Ok(())
     }
 
+    pub(super) fn is_relayed(&self) -> bool {
+        self.is_relayed
+    }
+
+    pub(super) fn restart_timeout(&mut self) {
+        self.start = Instant::now();
+    }
+
     pub(super) fn time_left(&self) -> Duration {
         self.timeout
             .unwrap_or(self.context.config.limits.request_timeout)
@@ -143,8 +159,9 @@ impl<'a> Operation<'a> {
             let target = format!("{}{}", request.path, query.unwrap_or_default());
             let author = utf8_percent_encode(&self.author, NON_ALPHANUMERIC).to_string();
             let body = request.body.clone();
+            let timeout = request.preparation + self.time_left();
             match handle
-                .relay_as(Some(&author), leader, request.method, &target, body, self.time_left())
+                .relay_as(Some(&author), leader, request.method, &target, body, timeout)
                 .await
             {
                 Ok(response) if !response.is_from_follower() => {

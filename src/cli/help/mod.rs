@@ -29,7 +29,7 @@ const GROUPS: [(&str, &str); 12] = [
     ("Leases and locks", "lease lock register"),
     ("Configuration and files", "import export run apply sync load"),
     ("Monitoring", "health events status top du log debug"),
-    ("Cluster", "cluster member leader settings join-token ca bootstrap compact scrub"),
+    ("Cluster", "cluster member witness leader settings join-token ca bootstrap compact scrub"),
     ("Backups", "backups save backup verify restore recover"),
     ("Access", "whoami role token user auth quota"),
     (OFFLINE, "check dump export import"),

@@ -134,7 +134,7 @@ pub enum Role {
         "id": 1, "url": "http://127.0.0.1:3001", "role": "leader", "voter": true, "incarnation": "7b1f2c3d4e5f6071",
         "match_index": 42, "next_index": null, "lag": 0, "last_contact_ms": 0, "answers": true, "version": "0.9.0",
         "knows_rules": 11
-    }]
+    }], "witness": null
 })))]
 pub struct ClusterBody {
     /// The id of the cluster, in hexadecimal digits.
@@ -155,6 +155,33 @@ pub struct ClusterBody {
     pub told_by: u64,
     /// The members, in the order of their ids.
     pub members: Vec<Member>,
+    /// `null` unless two nodes use their backup destination as a third voter.
+    pub witness: Option<Witness>,
+}
+
+/// The third voter of two nodes, which is stored in their archive.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Witness {
+    /// A random ID in hexadecimal digits. It changes when the nodes replace a lost witness.
+    pub id: String,
+    /// `null` unless the leader supplied the details.
+    pub state: Option<WitnessState>,
+    /// Why the node that supplied the details cannot use the witness.
+    pub error: Option<String>,
+}
+
+/// Where the leader of two nodes stores the second copy of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum WitnessState {
+    /// On the other node.
+    Paired,
+    /// On the other node, once that has caught up. Requests wait until then.
+    Pairing,
+    /// In the witness.
+    Solo,
 }
 
 /// One member of the cluster.

@@ -25,6 +25,7 @@ pub use batch::{BatchAnswer, BatchRefused};
 pub use caller::{CallerBody, CallerRight};
 pub use cluster::{
     ClusterBody, ClusterStatus, Duplicate, Leader, Member, Replaced, Role, Stalled, StatusBody,
+    Witness, WitnessState,
 };
 pub use history::{
     ChangeKind, DiffPage, Difference, HistoryKept, Past, PastChange, PastRevision, Reason,

@@ -29,7 +29,7 @@ use host::NodeHost;
 use replica::node::{Alarm, Handle};
 use settings::Config;
 
-pub use probe::{Probe, is_location};
+pub use probe::{Probe, Race, is_location};
 
 /// How long a shutdown waits for a leader's first steps, and how often it looks.
 const START_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,6 +3,8 @@
 //! One node writes an object. Every voter then writes, lists and reads one of its own, and must also
 //! find the first one, which shows that all see the same place.
 
+mod race;
+
 use super::BackupThreads;
 use crate::bucket::Bucket;
 use crate::encryption::Recipients;
@@ -11,6 +13,8 @@ use replica::node::random_u64;
 use settings::cluster::Stored;
 use state::backup::ACCESS_SETTINGS;
 
+pub use race::Race;
+
 const DIRECTORY: &str = "probes";
 const CONTENT: &[u8] = b"mmapd wrote this object to test the destination. It can be deleted.\n";
 
@@ -18,6 +22,12 @@ const CONTENT: &[u8] = b"mmapd wrote this object to test the destination. It can
 #[must_use]
 pub fn is_location(setting: &str) -> bool {
     setting == "backup.url" || ACCESS_SETTINGS.contains(&setting)
+}
+
+/// The random number in the name of a test object, which may come from another node.
+fn index_of(name: &str) -> Result<u64, Fault> {
+    layout::index_in(DIRECTORY, name)
+        .ok_or_else(|| Fault::Config("invalid name of a test object".into()))
 }
 
 /// One node's access to a proposed destination. Its methods block.
@@ -76,9 +86,7 @@ impl Probe {
 
     /// The test on another voter. `None` if this node does not find the object `first`.
     pub fn join(&self, first: &str) -> Result<Option<()>, Fault> {
-        if layout::index_in(DIRECTORY, first).is_none() {
-            return Err(Fault::Config("invalid name of a test object".into()));
-        }
+        index_of(first)?;
         match self.bucket.get(first) {
             Err(Fault::Missing(_)) => return Ok(None),
             found => drop(found?),

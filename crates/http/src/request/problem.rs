@@ -276,7 +276,8 @@ pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, status: 
     let voters = status.members.iter().filter(|it| it.voter).map(|it| it.id);
     let (voters, reached, quorum) =
         count_voters(voters, status.joint.as_ref(), |id| !unreachable.contains(&id));
-    if reached < quorum {
+    // Only `health` can tell whether a witness makes up for the other node.
+    if reached < quorum && status.witness.is_none() {
         problem.detail += &format!("; no quorum: this node reaches {reached} of {voters} voters");
     }
     let ids: Vec<String> = unreachable.iter().map(u64::to_string).collect();

@@ -32,6 +32,7 @@ pub use clock::wall_ms;
 use engine::AccountsMirror;
 pub use engine::data_dir::{DataDir, Marker};
 pub use engine::reachability;
+pub use engine::witness::Holder;
 pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,

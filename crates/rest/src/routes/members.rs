@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use super::operator::{self, read_operation};
+use super::witness;
 use crate::declared::{Declared, routes};
 use api::answers::ClusterBody;
 use api::requests::{AdmittedIds, MemberPatch, MemberRole, MemberSet, NewMember};
@@ -22,6 +23,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::cluster(routes!(add, replace)).needing_leader(),
         Declared::cluster(routes!(set, remove)).needing_leader(),
         Declared::cluster(routes!(admit)).needing_leader(),
+        Declared::cluster(routes!(witness::enable, witness::disable)).needing_leader(),
     ]
 }
 

@@ -35,6 +35,7 @@ mod usage;
 pub mod waiting;
 pub(crate) mod watch;
 mod whoami;
+mod witness;
 pub(crate) mod write;
 
 use super::declared::Declared;

@@ -1,6 +1,7 @@
 //! The routes between nodes of the cluster. The crate `wire` defines their bodies. A message for
 //! another cluster or another node gets 421.
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -10,7 +11,7 @@ use super::backup::Pieces;
 use super::keys::RawValue;
 use super::{bootstrap, members};
 use crate::declared::{Declared, routes};
-use api::settings::BackupProbe;
+use api::settings::{BackupProbe, RaceResult};
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::{parameters, query};
 use mmapd_http::request::peer::sender;
@@ -32,6 +33,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         routes!(propose),
         routes!(keys),
         routes!(backup_probe),
+        routes!(witness_probe),
         routes!(bootstrap::initial_member),
         routes!(bootstrap::recovery),
         routes!(members::answer_applicant),
@@ -125,11 +127,34 @@ pub(crate) async fn backup_probe(
     context: RequestContext,
     request: Request,
 ) -> Result<StatusCode, HttpError> {
+    service::backup_probe::join(&context, read_probe(&context, request).await?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Test a destination for a witness
+///
+/// This node tries to create the objects that the sender is creating too.
+#[utoipa::path(
+    post, path = "/v1/raft/witness-probe", operation_id = "raftWitnessProbe", tag = "raft (internal)",
+    request_body(content = BackupProbe, content_type = "application/json"),
+    responses(
+        (status = 200, body = RaceResult, description = "which objects this node has created"),
+        (status = 422, description = "`unprocessable`: why it cannot try"),
+    ),
+)]
+pub(crate) async fn witness_probe(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<RaceResult>, HttpError> {
+    let probe = read_probe(&context, request).await?;
+    Ok(Json(service::backup_probe::join_race(&context, probe).await?))
+}
+
+async fn read_probe(context: &RequestContext, request: Request) -> Result<BackupProbe, HttpError> {
     context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
-    service::backup_probe::join(&context, json_body::json(&body)?).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(json_body::json(&body)?)
 }
 
 parameters! {

@@ -8,11 +8,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::peer_requests::{PaddedStatusRequest, StatusRequest, ask_within};
 use crate::{RequestContext, accounts, cluster, cluster_settings};
-use api::health::{DiskSpace, Observations, SlowLeader, Validity};
+use api::health::{DiskSpace, Observations, SlowLeader, Validity, WitnessEvidence, WitnessVote};
 use api::show_duration;
 use credentials::auth::Certificate;
 use credentials::pki::CLOCK_SKEW;
-use replica::node::wall_ms;
+use replica::node::{Holder, WitnessStatus, wall_ms};
 use replica::tasks;
 use store::disk::parent;
 use telemetry::metrics::{self, lossy};
@@ -68,7 +68,27 @@ pub async fn observations(context: &RequestContext) -> Observations {
             faster: it.faster.0,
             faster_delay_ms: it.faster_delay_us / 1000,
         }),
+        witness: status.witness.as_ref().map(|it| witness(it, status.id)),
         time_ms: wall_ms(),
+    }
+}
+
+fn witness(status: &WitnessStatus, own: u64) -> WitnessEvidence {
+    let vote = match status.holder {
+        None => WitnessVote::NoRecord,
+        Some(Holder::Nobody) => WitnessVote::Revoked,
+        Some(Holder::Solo(solo)) if solo.node.0 != own => WitnessVote::OtherNode,
+        Some(_) if status.lacks_last => WitnessVote::LogBehind,
+        Some(_) if status.grants_vote => WitnessVote::Granted,
+        Some(_) => WitnessVote::Restarted,
+    };
+    WitnessEvidence {
+        id: cluster::witness(status).id,
+        is_ready: status.is_ready,
+        names_both: status.names_both,
+        vote,
+        failure: status.failure.clone(),
+        loss: status.loss.map(|loss| loss.to_string()),
     }
 }
 

@@ -19,7 +19,6 @@ mod protocol;
 mod uploads;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -50,17 +49,15 @@ pub struct WitnessStatus {
     /// Set on a paired leader if the newest record names both running processes. The cluster tolerates
     /// a failure if, besides, both nodes are ready.
     pub names_both: bool,
-    /// Whom the newest record names.
+    /// Whom the newest record names. A node that does not lead reads it only every 10 s.
     pub holder: Option<Holder>,
     /// Whether the newest record would let this node lead alone.
     pub grants_vote: bool,
     /// This node's log lacks the newest record's last entry. That is normal while it catches up.
     pub lacks_last: bool,
     pub loss: Option<Loss>,
-    /// The age of the last four fields. A node that does not lead reads the witness only every 10 s.
-    pub age: Option<Duration>,
-    /// Why this node's requests have been failing for at least 2 s, and for how long.
-    pub failure: Option<(String, Duration)>,
+    /// Why this node's requests have been failing for at least 2 s.
+    pub failure: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -328,7 +325,6 @@ impl<W> Core<W> {
         let (protocol, facts) = (self.witness_protocol()?, self.witness_facts(false));
         let record = protocol.record();
         let has_last = record.is_some_and(|record| facts.contains(record.last));
-        let failure = protocol.failure(facts.now_us);
         Some(WitnessStatus {
             id: protocol.id(),
             standing: self.raft.standing(),
@@ -338,10 +334,7 @@ impl<W> Core<W> {
             grants_vote: record.is_some_and(|it| checks::grants_vote(it, facts.own, has_last)),
             lacks_last: record.is_some() && !has_last,
             loss: protocol.loss(),
-            age: protocol
-                .checked_at_us()
-                .map(|at_us| Duration::from_micros(facts.mono_us.saturating_sub(at_us))),
-            failure: failure.map(|(why, us)| (why.to_owned(), Duration::from_micros(us))),
+            failure: protocol.failure(facts.now_us).map(str::to_owned),
         })
     }
 }

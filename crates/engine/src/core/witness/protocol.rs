@@ -66,8 +66,8 @@ pub(super) struct Protocol {
     access: Access,
     /// The highest number that this process has read or appended.
     seen: u64,
-    /// The newest record or the witness's loss, and the monotonic time at which this process saw it.
-    newest: Option<(Result<Record, Loss>, u64)>,
+    /// The newest record or the witness's loss.
+    newest: Option<Result<Record, Loss>>,
     /// The process that a paired record has named together with this one.
     named_partner: Option<NamedProcess>,
     /// A record's last entry, without which this node must not lead.
@@ -139,7 +139,7 @@ impl Protocol {
         if matches!(stage, Stage::Waiting | Stage::Pairing(_)) {
             self.read_at_us = 0;
             // An outdated loss must not cost a witness that exists by now.
-            self.newest.take_if(|(found, _)| found.is_err());
+            self.newest.take_if(|found| found.is_err());
         }
         self.stage = stage;
         self.pending = None;
@@ -291,7 +291,7 @@ impl Protocol {
     fn note_record(&mut self, number: u64, record: Record, facts: &Facts<'_>) {
         self.access.succeeded(Operation::Read);
         self.seen = number;
-        self.newest = Some((Ok(record), facts.mono_us));
+        self.newest = Some(Ok(record));
         self.read_at_us = facts.now_us + READ_INTERVAL_US;
         self.suspects_copy_since = None;
         if let Holder::Paired(processes) = record.holder
@@ -303,7 +303,7 @@ impl Protocol {
 
     fn note_loss(&mut self, loss: Loss, facts: &Facts<'_>) {
         let is_waiting = matches!(self.stage, Stage::Waiting);
-        self.newest = Some((Err(loss), facts.mono_us));
+        self.newest = Some(Err(loss));
         self.read_at_us =
             facts.now_us + if is_waiting { LOST_INTERVAL_US } else { READ_INTERVAL_US };
     }
@@ -366,16 +366,11 @@ impl Protocol {
     }
 
     pub(super) fn record(&self) -> Option<&Record> {
-        self.newest.as_ref()?.0.as_ref().ok()
+        self.newest.as_ref()?.as_ref().ok()
     }
 
     pub(super) fn loss(&self) -> Option<Loss> {
-        self.newest.as_ref()?.0.err()
-    }
-
-    /// The monotonic time at which this node has last seen the witness.
-    pub(super) fn checked_at_us(&self) -> Option<u64> {
-        self.newest.as_ref().map(|(_, mono_us)| *mono_us)
+        self.newest?.err()
     }
 
     pub(super) fn lacks_last(&self) -> bool {
@@ -397,11 +392,11 @@ impl Protocol {
         self.access.works() && self.failure(now_us).is_none()
     }
 
-    /// Why the witness has been failing or silent for [`PATIENCE_US`], and for how long.
-    pub(super) fn failure(&self, now_us: u64) -> Option<(&str, u64)> {
+    /// Why the witness has been failing or silent for [`PATIENCE_US`].
+    pub(super) fn failure(&self, now_us: u64) -> Option<&str> {
         let silence = self.pending.map(|pending| (SILENT, pending.since_us));
         let (why, since_us) = self.access.error().or(silence)?;
-        (now_us - since_us >= PATIENCE_US).then_some((why, now_us - since_us))
+        (now_us - since_us >= PATIENCE_US).then_some(why)
     }
 
     pub(super) fn is_upload_overdue(&self, now_us: u64) -> bool {

@@ -2,7 +2,7 @@
 
 use super::capacity::describe_disk;
 use super::findings::{Findings, about};
-use super::{Facts, Report, members};
+use super::{Facts, Report, members, witness};
 use api::answers::Replaced;
 use api::findings::{self, Alarm, Kind};
 use api::health::HealthFinding;
@@ -48,7 +48,7 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
             continue;
         };
         let mut sentences = vec![format!("Node {id} {}.", alarm.observed())];
-        sentences.extend(details(report, alarm));
+        sentences.extend(details(facts, report, alarm));
         let severity = if alarm == Alarm::HistoryShort { Advice } else { Failure };
         let finding = found.add(severity, alarm.kind(), Some(id), sentences.join(" "));
         if alarm == Alarm::DiskDamage {
@@ -83,7 +83,7 @@ fn advise_on_displaced_files(facts: &Facts, finding: &mut HealthFinding) {
 }
 
 /// Sentences with what else the member has reported about the alarm.
-fn details(Report { status, observed, .. }: &Report, alarm: Alarm) -> Vec<String> {
+fn details(facts: &Facts, Report { status, observed, .. }: &Report, alarm: Alarm) -> Vec<String> {
     let mut details = Vec::new();
     if alarm == Alarm::DuplicateMember {
         details.extend(status.duplicates.iter().map(ToString::to_string));
@@ -100,6 +100,11 @@ fn details(Report { status, observed, .. }: &Report, alarm: Alarm) -> Vec<String
     }
     if alarm == Alarm::PeerSilent {
         details.extend(observed.silent.iter().map(|id| format!("It cannot reach node {id}.")));
+    }
+    if alarm == Alarm::WitnessFailing
+        && let Some(evidence) = &observed.witness
+    {
+        details.extend(witness::explain_alarm(facts, status.id, evidence));
     }
     if let Some(backups) = observed.backups.as_ref().filter(|_| alarm == Alarm::Backup) {
         details.extend(backups.problem.iter().map(|it| format!("Cause: {it}.")));

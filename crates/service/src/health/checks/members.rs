@@ -1,7 +1,7 @@
 //! Checks the quorum, the leader and each member's contact with it.
 
 use super::findings::Findings;
-use super::{Facts, ListedNode, Report, links, progress};
+use super::{Facts, ListedNode, Report, links, progress, witness};
 use api::answers::Member;
 use api::findings::{self, Alarm, Effect};
 use api::health::Severity::{Advice, Failure, Unknown};
@@ -13,11 +13,18 @@ const LAG_MAX: u64 = 100_000;
 /// A busy member may miss an election timeout, but not this.
 const SILENCE_MAX_MS: u64 = 2000;
 
-/// How many voters there are, how many of them responded, and how many make a quorum.
+/// How many voters there are, how many of them responded, and how many make a quorum. A witness is
+/// needed for the quorum, but counts as a voter only while it takes part.
 fn count(facts: &Facts) -> (usize, usize, usize) {
     let voters = facts.cluster().members.iter().filter(|it| it.voter).map(|it| it.id);
     let joint = facts.joint.as_ref().filter(|_| facts.cluster().changing);
-    count_voters(voters, joint, |id| facts.reports.contains_key(&id))
+    let (nodes, responding, quorum) =
+        count_voters(voters, joint, |id| facts.reports.contains_key(&id));
+    if facts.cluster().witness.is_none() {
+        return (nodes, responding, quorum);
+    }
+    let witness = usize::from(witness::takes_part(facts));
+    (nodes + witness, responding + witness, 2)
 }
 
 pub(super) fn tolerated_failures(facts: &Facts) -> Option<u64> {
@@ -27,7 +34,8 @@ pub(super) fn tolerated_failures(facts: &Facts) -> Option<u64> {
     {
         return None;
     }
-    Some(committing_voters(facts).saturating_sub(quorum) as u64)
+    let voters = committing_voters(facts) + usize::from(witness::backs_both(facts));
+    Some(voters.saturating_sub(quorum) as u64)
 }
 
 /// Whether the cluster commits writes without the nodes whose files are displaced.
@@ -35,7 +43,7 @@ pub(super) fn has_unaffected_quorum(facts: &Facts) -> bool {
     let (_, _, quorum) = count(facts);
     facts.leader().is_some_and(|leader| !leader.raises(Alarm::FilesDisplaced))
         && !facts.cluster().changing
-        && committing_voters(facts) >= quorum
+        && committing_voters(facts) + usize::from(witness::takes_part(facts)) >= quorum
 }
 
 fn committing_voters(facts: &Facts) -> usize {
@@ -85,6 +93,7 @@ fn is_too_new(facts: &Facts, report: &Report, leader: u64) -> bool {
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let (voters, responding, quorum) = count(facts);
     let node = facts.local.node;
+    let is_explained = witness::check_outage(facts, found);
     let mut add_outage = |kind, observed: String, hint: Option<&str>| {
         let finding = found.add(Failure, kind, None, observed);
         // A recovery restarts the nodes.
@@ -92,7 +101,9 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         finding.observed.extend(hint.map(|it| format!(" {it}")));
     };
     let hint = facts.outage_hint.as_deref();
-    if let Some(leader) = links::remote_leader(facts) {
+    if is_explained {
+        // The general remedies would be wrong.
+    } else if let Some(leader) = links::remote_leader(facts) {
         let observed = format!("Node {node} cannot ask leader {leader} for the members' progress.");
         found.add(Unknown, findings::NOT_CHECKED, Some(leader), observed);
     } else if responding < quorum {
@@ -125,6 +136,8 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         let observed = "A membership change is in progress. It needs a quorum of both the old and \
                         the new voters.";
         found.add(Advice, findings::MEMBERSHIP_CHANGING, None, observed);
+    } else if facts.cluster().witness.is_some() {
+        witness::check_tolerance(facts, found);
     } else {
         check_voters(facts, voters, found);
     }

@@ -15,6 +15,7 @@ mod restore;
 mod tests;
 mod timing;
 mod tokens;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,0 +1,167 @@
+//! What two nodes with a witness tolerate, and why they serve nothing.
+//!
+//! The witness is no ordinary voter. It votes only for a node that its newest record names, so a node
+//! that reaches it may still be unable to lead.
+
+use super::Facts;
+use super::findings::Findings;
+use api::answers::WitnessState;
+use api::findings::{self, Alarm, Kind};
+use api::health::Severity::{Advice, Failure};
+use api::health::{WitnessEvidence, WitnessVote};
+
+/// The runbook's section.
+const SECTION: &str = "mmapdwitnessfailing";
+const RECOVER: &str = "`mmapd recover`, which reads the witness's records too. An encrypted archive \
+                       needs --identity";
+
+/// What the responding voters know about the cluster's current witness.
+fn evidence(facts: &Facts) -> impl Iterator<Item = (u64, &WitnessEvidence)> {
+    let cluster = facts.cluster();
+    let voters = cluster.members.iter().filter(|it| it.voter);
+    voters.filter_map(|member| {
+        let evidence = facts.reports.get(&member.id)?.observed.as_ref()?.witness.as_ref()?;
+        (evidence.id == cluster.witness.as_ref()?.id).then_some((member.id, evidence))
+    })
+}
+
+fn solo_leader(facts: &Facts) -> Option<u64> {
+    let state = facts.cluster().witness.as_ref()?.state?;
+    if state == WitnessState::Solo { facts.leader_id() } else { None }
+}
+
+/// Whether the witness stores a solo leader's writes, or would vote for a responding node.
+pub(super) fn takes_part(facts: &Facts) -> bool {
+    evidence(facts).any(|(id, it)| {
+        it.failure.is_none() && (it.vote == WitnessVote::Granted || solo_leader(facts) == Some(id))
+    })
+}
+
+/// Whether the witness would vote for either node. The leader knows the newest record best. The
+/// follower has found one at all, so it reaches the same store.
+pub(super) fn backs_both(facts: &Facts) -> bool {
+    let ready = evidence(facts).filter(|(_, it)| it.is_ready && it.vote != WitnessVote::NoRecord);
+    ready.count() == 2
+        && evidence(facts).any(|(id, it)| it.names_both && facts.leader_id() == Some(id))
+}
+
+/// Reports an outage that the witness explains. Returns whether there is one.
+pub(super) fn check_outage(facts: &Facts, found: &mut Findings) -> bool {
+    // A recovery restarts the nodes, and a node that was replaced must not serve again.
+    if facts.is_raised(Alarm::FilesDisplaced) || facts.outage_hint.is_some() || takes_part(facts) {
+        return false;
+    }
+    let voters = facts.cluster().members.iter().filter(|it| it.voter);
+    let absent = voters.map(|it| it.id).find(|id| !facts.reports.contains_key(id));
+    let (kind, observed) = match (&Vec::from_iter(evidence(facts))[..], absent) {
+        ([(id, evidence)], Some(absent)) => {
+            (findings::NO_QUORUM, explain_absence(*id, evidence, absent, solo_leader(facts)))
+        }
+        ([(id, evidence)], None)
+            if facts.cluster().members.iter().filter(|it| it.voter).count() == 1 =>
+        {
+            (findings::NO_QUORUM, explain_only_voter(*id, evidence))
+        }
+        ([(_, first), (_, second)], _)
+            if facts.leader().is_none() && [first, second].into_iter().all(lacks_writes) =>
+        {
+            let observed = format!(
+                "Neither node has all the entries that the witness has recorded, because disks were \
+                 rolled back or corrupted, or a copy of the cluster has used it. Stop both nodes \
+                 and any copy, and run {RECOVER}."
+            );
+            (findings::NO_LEADER, observed)
+        }
+        _ => return false,
+    };
+    found.add(Failure, Kind { section: SECTION, remedy: None, ..kind }, None, observed);
+    true
+}
+
+fn lacks_writes(evidence: &&WitnessEvidence) -> bool {
+    matches!(evidence.vote, WitnessVote::LogBehind | WitnessVote::OtherNode)
+}
+
+fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64, solo: Option<u64>) -> String {
+    if solo == Some(id) {
+        return format!(
+            "Node {id} reaches neither node {absent} nor the witness, so no write succeeds. Repair \
+             either of them."
+        );
+    }
+    let why = match evidence.vote {
+        WitnessVote::OtherNode => format!(
+            "node {absent} has served alone, and may still do so if only the link is down. No other \
+             node can lead until it has caught up with that one"
+        ),
+        WitnessVote::Restarted => {
+            "it has restarted, and only the other node can prove that its disk is current".into()
+        }
+        WitnessVote::LogBehind => "its log lacks entries that the witness has recorded".into(),
+        WitnessVote::Revoked => "a recovery has begun to replace this cluster".into(),
+        WitnessVote::NoRecord if evidence.loss.is_some() => "the witness is lost".into(),
+        WitnessVote::NoRecord | WitnessVote::Granted => {
+            "it has no response from the witness".into()
+        }
+    };
+    format!(
+        "Node {id} does not reach node {absent}, and cannot serve alone: {why}. Bring node {absent} \
+         back. If it is lost for good, stop node {id} and run {RECOVER}."
+    )
+}
+
+fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
+    if evidence.failure.is_some()
+        || (evidence.vote == WitnessVote::NoRecord && evidence.loss.is_none())
+    {
+        return format!(
+            "Node {id} is the only voting node, and has no response from the witness, so no write \
+             succeeds. Repair the backup destination."
+        );
+    }
+    format!(
+        "Node {id} is the only voting node, and the witness cannot prove that its disk is current. \
+         Stop it, and run {RECOVER}."
+    )
+}
+
+/// Explains why a serving pair tolerates no failure, unless another finding does.
+pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
+    let advise = |kind| Kind { section: SECTION, remedy: None, ..kind };
+    if let Some(leader) = solo_leader(facts) {
+        let partner = facts.cluster().members.iter().find(|it| it.voter && it.id != leader);
+        let remedy = match partner {
+            Some(it) => format!("It pairs again once node {} has caught up, and keeps up.", it.id),
+            None => "Let a second node join, or promote a learner.".into(),
+        };
+        let observed = format!(
+            "Node {leader} serves alone, and each write waits for the witness. The cluster stops if \
+             either fails. {remedy}"
+        );
+        found.add(Advice, advise(findings::SINGLE_VOTER), None, observed);
+    } else if facts.leader().is_some()
+        && !backs_both(facts)
+        && !facts.is_raised(Alarm::WitnessFailing)
+    {
+        let observed = "The witness cannot vote for both nodes yet, so the cluster may stop if one \
+                        fails. That is normal for a few seconds after a restart or an election.";
+        found.add(Advice, advise(findings::TWO_VOTERS), None, observed);
+    }
+}
+
+/// The cause and the remedy of the alarm that node `id` raises.
+pub(super) fn explain_alarm(facts: &Facts, id: u64, evidence: &WitnessEvidence) -> Vec<String> {
+    if let Some(why) = &evidence.failure {
+        let remedy = "Check the backup destination, and this node's access to it.";
+        return vec![format!("Cause: {why}."), remedy.into()];
+    }
+    let Some(why) = &evidence.loss else { return Vec::new() };
+    let remedy = if solo_leader(facts) == Some(id) {
+        "Do not restart this node before it has paired with a second one: it could not lead again \
+         without that node, or `mmapd recover`."
+    } else {
+        "Two running nodes replace it within seconds. If this persists, check that both reach the \
+         same destination."
+    };
+    vec![format!("It is lost: {why}."), remedy.into()]
+}
