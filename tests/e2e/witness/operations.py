@@ -1,0 +1,184 @@
+"""Planned changes to a pair, and copies of it:  python3 -m tests.e2e.witness.operations PATH_TO_MMAPD
+
+The witness is in a shared directory. Needs root and iproute2. Logs are left in target/witness.
+"""
+
+import contextlib
+import re
+import subprocess
+from collections.abc import Iterator
+from signal import SIGKILL, SIGSTOP
+
+from tests.e2e.clients.cluster import address
+from tests.e2e.witness.pair import (
+    BOTH,
+    BOTH_BEHIND,
+    DEADLINE,
+    SPARE,
+    Pair,
+    findings,
+    main,
+)
+from tests.support.checks import named
+from tests.support.commands import run
+from tests.support.nodes import wait_for
+
+
+def enabling_needs_working_backups_and_two_running_nodes(pair: Pair) -> None:
+    pair.bootstrap()
+    pair.cannot_enable("backups enable")
+    pair.mmapctl(0, "backups", "enable", pair.archive)
+    with pair.without_bucket():
+        pair.cannot_enable(str(pair.archive))
+    pair.kill(1)
+    pair.cannot_enable("ode 2")
+    assert not pair.records()
+    pair.start(1)
+    pair.serves(*BOTH)
+    pair.wait_for_health(0, "working backups", lambda it: it["verdict"] == "healthy")
+    # Through the member that still waits for a third.
+    pair.mmapctl(1, "witness", "enable")
+    pair.take_over()
+
+
+def the_witness_is_enabled_and_disabled(pair: Pair) -> None:
+    pair.enable()
+    assert "healthy: tolerates 1 voter failure" in pair.mmapctl(0, "health")
+    first = pair.witness(0)
+    assert re.fullmatch("[0-9a-f]{16}", first["id"]), first
+    for node in BOTH:
+        status, cluster = pair.request(node, "PUT", "/v1/cluster/witness", b"", DEADLINE)
+        assert (status, cluster["witness"]["id"]) == (200, first["id"]), cluster
+    for change in ["enable", pair.folder / "elsewhere"], ["disable"]:
+        (pair.folder / "elsewhere").mkdir(exist_ok=True)
+        assert "witness" in pair.mmapctl(0, "backups", *change, fails=True)
+    _, follower = pair.paired()
+    for _ in range(2):
+        pair.mmapctl(follower, "witness", "disable")
+        assert pair.witness(follower) is None
+    health = pair.wait_for_health(0, "two voters", lambda it: findings(it, "two-voters"))
+    assert health["tolerates"] == 0, health
+    pair.mmapctl(0, "witness", "enable")
+    solo, _ = pair.take_over()
+    assert pair.witness(solo)["id"] != first["id"]
+
+
+def a_rolling_restart(pair: Pair) -> None:
+    pair.enable()
+    with pair.load():
+        for role in 0, 1, 0:
+            node = pair.paired()[role]
+            pair.terminate(node)
+            pair.solo(1 - node)
+            pair.start(node)
+        pair.paired()
+        # Without waiting for a tolerance of 1 in between. A solo leader must not strand its partner.
+        for node in BOTH:
+            pair.terminate(node)
+            pair.serves(1 - node)
+            pair.start(node)
+            pair.serves(node)
+    pair.paired()
+
+
+def a_ca_rotation(pair: Pair) -> None:
+    pair.enable()
+    old = pair.mmapctl(0, "ca", "cert")
+    with pair.load():
+        pair.mmapctl(0, "ca", "rotate")
+        assert old not in pair.mmapctl(0, "ca", "cert")
+        pair.start(pair.take_over()[1])
+    pair.paired()
+
+
+def a_dead_machine_is_replaced(pair: Pair) -> None:
+    pair.enable()
+    with pair.load():
+        solo, dead = pair.take_over()
+        pair.join(SPARE, solo, f"--replace={dead + 1}")
+        pair.paired()
+        assert pair.voters(solo) == [solo + 1, SPARE + 1]
+        pair.kill(solo)
+        pair.solo(SPARE)
+    pair.verify(SPARE)
+
+
+def a_solo_leader_chooses_one_copy(pair: Pair) -> None:
+    pair.enable()
+    with pair.load():
+        solo, dead = pair.take_over()
+        assert "demote" in pair.mmapctl(solo, "witness", "disable", fails=True)
+        pair.mmapctl(solo, "member", "demote", dead + 1)
+        pair.serves(solo)
+        pair.mmapctl(solo, "witness", "disable")
+    assert pair.witness(solo) is None and pair.voters(solo) == [solo + 1]
+    assert pair.health(solo)["tolerates"] == 0
+    with pair.without_bucket():
+        pair.serves(solo)
+        pair.kill(solo)
+        pair.start(solo)
+        pair.serves(solo)
+    pair.start(dead)
+    pair.serves(dead)
+
+
+@contextlib.contextmanager
+def a_paired_copy(pair: Pair) -> Iterator[None]:
+    """Runs copies of both disks in a separate network with the same addresses. The originals must be frozen or stopped."""
+    run("ip", "netns", "add", "copy")
+    run("ip", "-n", "copy", "link", "set", "lo", "up")
+    launcher = ["ip", "netns", "exec", "copy", str(pair.binary)]
+    (pair.folder / "copy").mkdir()
+    for node in BOTH:
+        run("ip", "-n", "copy", "addr", "add", f"{address(node)}/32", "dev", "lo")
+        run("cp", "-a", "--sparse=always", node, "copy", cwd=pair.folder)
+    before, copies = pair.records(), []
+    for node in BOTH:
+        with (pair.logs / f"copy-{node}.log").open("wb") as log:
+            copies.append(subprocess.Popen([*launcher, *pair.arguments(node)], cwd=pair.folder / "copy",
+                                           env={**pair.env, **pair.settings}, stdout=log, stderr=log))
+
+    def has_paired() -> bool:
+        return '"paired"' in subprocess.run([*launcher, "cluster", "--output=json"], env=pair.env | pair.login(0),
+                                            capture_output=True, text=True, check=False).stdout
+
+    wait_for(lambda: has_paired() and pair.records() != before, "the copy has appended a record", DEADLINE, 1)
+    yield
+    for signal in SIGSTOP, SIGKILL:
+        for copy in copies:
+            copy.send_signal(signal)
+    for copy in copies:
+        copy.wait()
+
+
+def a_copy_of_both_machines_does_not_stop_a_paired_original(pair: Pair) -> None:
+    pair.enable()
+    old_id = pair.witness(0)["id"]
+    # Otherwise the original could append a record that the copy's log lacks, and the copy would never lead.
+    for node in BOTH:
+        pair.freeze(node)
+    with a_paired_copy(pair):
+        for node in BOTH:
+            pair.thaw(node)
+        with pair.load():
+            wait_for(lambda: pair.witness(0)["id"] != old_id, "the original has a new witness", DEADLINE, 0.5)
+            pair.take_over()
+
+
+def a_copy_pairs_while_the_original_is_stopped(pair: Pair) -> None:
+    pair.enable()
+    pair.kill_both()
+    with a_paired_copy(pair):
+        pass
+    for node in BOTH:
+        pair.start(node)
+    pair.stays_down(BOTH_BEHIND, *BOTH)
+    pair.kill_both()
+    pair.recover(0, "--majority-is-lost")
+
+
+if __name__ == "__main__":
+    main("tests.e2e.witness.operations", named(
+        enabling_needs_working_backups_and_two_running_nodes, the_witness_is_enabled_and_disabled, a_rolling_restart,
+        a_ca_rotation, a_dead_machine_is_replaced, a_solo_leader_chooses_one_copy,
+        a_copy_of_both_machines_does_not_stop_a_paired_original, a_copy_pairs_while_the_original_is_stopped))
