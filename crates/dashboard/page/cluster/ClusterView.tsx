@@ -11,6 +11,7 @@ import { cluster } from "./pulse";
 import { Ring } from "./Ring";
 import { Settings } from "./Settings";
 import { Storage } from "./Storage";
+import { WitnessCard } from "./WitnessCard";
 
 function Overview({ of, status }: { of: Api["ClusterBody"]; status?: Api["StatusBody"] }): VNode {
   const voters = of.members.filter((member) => member.voter);
@@ -23,7 +24,8 @@ function Overview({ of, status }: { of: Api["ClusterBody"]; status?: Api["Status
       <Facts
         of={{
           Leader: of.leader == null ? "none" : `Node ${of.leader}`,
-          "Voters up": `${voters.filter((member) => member.answers).length} of ${voters.length}`,
+          [of.witness ? "Voting nodes up" : "Voters up"]:
+            `${voters.filter((member) => member.answers).length} of ${voters.length}`,
           Term: count(of.term),
           Keys: count(status?.keys),
           Revision: status && <Revision of={status.revision} />,
@@ -53,6 +55,7 @@ export function ClusterView(): VNode {
         {now.members.map((member) => (
           <MemberCard key={member.id} member={member} of={now} status={statusOf(member.id)} />
         ))}
+        {now.witness && <WitnessCard witness={now.witness} of={now} />}
       </div>
       <Backups />
       <Events />

@@ -40,6 +40,8 @@ function summary(): string {
   if (verdict() === "checking") return "Waiting for the members to respond.";
   const now = report();
   if (!now) return `The checks did not run. ${explain(health.value?.error)}`;
+  // A leader can outlast its quorum, for example if it has lost its partner and its witness.
+  if (now.leader != null && now.findings.some(({ name }) => name === "no-quorum")) return "The cluster has no quorum.";
   if (now.tolerates == null) return now.leader == null ? "No leader responds." : "The failure tolerance is unknown.";
   return `The cluster tolerates ${now.tolerates ? plural(now.tolerates, "voter failure") : "no voter failure"}.`;
 }
