@@ -113,6 +113,38 @@ tests:
           - {labels: '{alertname="MmapdNoLeader", cluster="a"}', value: 1}
           - {labels: '{alertname="MmapdNodeWithoutLeader", cluster="a", instance="3"}', value: 1}
 
+  - name: one of two nodes that leads with a witness has not lost quorum
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '1x5 0x10'}
+      - {series: 'up{job="mmapd", cluster="a", instance="2"}', values: '1x15'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="peer-silent"}', values: '0x5 1x10'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="witness-failing"}', values: '0x15'}
+      - {series: 'mmapd_raft_has_leader{job="mmapd", cluster="a", instance="2"}', values: '1x15'}
+      - {series: 'mmapd_raft_role{job="mmapd", cluster="a", instance="2"}', values: '0x5 2x10'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="MmapdMemberDown", cluster="a", instance="1"}', value: 1}
+
+  # Node 1 fails briefly, and node 2 for five minutes.
+  - name: MmapdWitnessFailing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="1", alarm="witness-failing"}', values: '0 1 0x13'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="witness-failing"}', values: '0x3 1x4 0x6'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="MmapdWitnessFailing", cluster="a", instance="2"}', value: 1}
+      - expr: *firing
+        eval_time: 10m
+
   # Nobody in a, all but one in b; that one is told of alone.
   - name: MmapdNoLeader
     interval: 1m

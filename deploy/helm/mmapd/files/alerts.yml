@@ -42,6 +42,7 @@ groups:
             code, or why its pod is Pending. A restart does not fix 65, 77 or 78.
           runbook: docs/runbook.md#mmapdmemberdown
 
+      # One of two nodes can lead with a witness, so the number of scraped nodes is not enough.
       - alert: MmapdNoMajority
         expr: >-
           sum by (cluster) (up{job="mmapd"}) * 2 <= count by (cluster) (up{job="mmapd"})
@@ -53,6 +54,18 @@ groups:
           description: >-
             At least half the nodes cannot be scraped, and the rest have no leader. Only stale reads work.
           runbook: docs/runbook.md#mmapdnomajority
+
+      # If a node is down too, the other stops leading after 30 s, and MmapdNoMajority pages.
+      - alert: MmapdWitnessFailing
+        expr: mmapd_alarm{job="mmapd", alarm="witness-failing"} == 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot use the witness"
+          description: >-
+            The two nodes tolerate no failure, so do not restart either. If one is already down, writes may be
+            failing. `mmapctl health` shows the bucket's error.
+          runbook: docs/runbook.md#mmapdwitnessfailing
 
       - alert: MmapdNoLeader
         expr: max by (cluster) (mmapd_raft_has_leader{job="mmapd"}) == 0
@@ -220,7 +233,9 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.cluster }}: p99 commit latency is {{ $value | humanizeDuration }}"
-          description: Check sync latency and mmapd_raft_peer_round_trip_seconds.
+          description: >-
+            Check sync latency and mmapd_raft_peer_round_trip_seconds. With a witness, writes wait for the bucket
+            while a node is down.
           runbook: docs/runbook.md#mmapdslowcommits
 
       - alert: MmapdUnknownOutcomes
