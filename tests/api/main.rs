@@ -17,4 +17,3 @@ mod openapi;
 mod overload;
 mod tls;
 mod transcripts;
-mod witness;

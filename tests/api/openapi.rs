@@ -158,6 +158,7 @@ fn operations_succeed_as_they_are_filled_in() {
         ("post", "/v1/cluster/enroll", "the cluster has no CA"),
         ("post", "/v1/cluster/enroll/check", "the cluster has no CA"),
         ("put", "/v1/cluster/members", "there are no such nodes"),
+        ("put", "/v1/cluster/witness", "there is one member"),
     ];
     let server = Server::start(Config::default());
     let document = serde_json::to_value(rest::client_openapi()).expect("plain data");

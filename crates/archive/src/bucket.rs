@@ -14,6 +14,7 @@ use crate::destination::{Destination, Service};
 use crate::directory::Directory;
 use archive_engine::inventory::Listed;
 use archive_engine::{Fault, layout};
+use engine::witness;
 use raft::types::ClusterId;
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
@@ -88,7 +89,8 @@ impl Bucket {
         }
     }
 
-    /// Reads an object and checks it against the hash in its name.
+    /// Reads an object and checks it against the hash in its name. A witness's record has a checksum
+    /// instead, which its decoder checks.
     pub(crate) fn get(&self, name: &str) -> Result<Bytes, Fault> {
         runtime().block_on(self.fetch(name))
     }
@@ -99,7 +101,7 @@ impl Bucket {
             Store::Directory(directory) => directory.get(name).await?,
             Store::Cloud(prefix) => prefix.get(name).await?,
         };
-        if !layout::matches_hash(name, &content) {
+        if witness::Name::parse(name).is_none() && !layout::matches_hash(name, &content) {
             return Err(Fault::corrupt(name, "its content does not match its hash"));
         }
         Ok(content.into())
@@ -232,7 +234,7 @@ impl Bucket {
     }
 
     /// Reads an object, which is durable afterwards.
-    pub(crate) async fn fetch_unhashed(&self, name: &str) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn fetch_durably(&self, name: &str) -> Result<Vec<u8>, Fault> {
         match &self.store {
             Store::Directory(directory) => directory.get_durable(name).await,
             Store::Cloud(prefix) => prefix.get(name).await,

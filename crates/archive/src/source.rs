@@ -17,7 +17,6 @@ use crate::bucket::{Bucket, runtime};
 use crate::limits::Budget;
 use archive_engine::Fault;
 use archive_engine::inventory::Listed;
-use engine::witness;
 use replica::tasks;
 
 const AHEAD_OBJECTS: usize = 64;
@@ -226,12 +225,7 @@ impl Request {
         let bucket = bucket.clone();
         let name = name.to_owned();
         let task = tasks::spawn_on(runtime().handle(), async move {
-            // A witness's record has a checksum instead of a hash in its name.
-            let content = match witness::Name::parse(&name) {
-                Some(_) => bucket.fetch_unhashed(&name).await.map(Bytes::from),
-                None => bucket.fetch(&name).await,
-            };
-            let content = content.map(|it| Bytes::from_owner(Lent(it)));
+            let content = bucket.fetch(&name).await.map(|it| Bytes::from_owner(Lent(it)));
             flag.store(matches!(content, Err(Fault::Unavailable(_))), Relaxed);
             drop(sender.send(content));
         });

@@ -64,6 +64,10 @@ async fn becomes_tolerant(context: &RequestContext) -> bool {
 /// The leader's part.
 async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), ApiError> {
     let (context, handle) = (operation.context, &operation.context.handle);
+    // This also confirms that the node still leads, and so knows the members.
+    let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
+    let stored =
+        decode(&operation.reader().view(context, options).await?.catalog(Table::Settings)?.rows);
     if handle.status().witness.is_some() {
         return Ok(());
     }
@@ -73,9 +77,6 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     }
     let local = cluster::local(context);
     let partner = choose_partner(&local).map_err(rejected)?;
-    let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
-    let stored =
-        decode(&operation.reader().view(context, options).await?.catalog(Table::Settings)?.rows);
     let url = working_destination(context).map_err(rejected)?;
     // Otherwise each node's own file could lead it to another place.
     let mut next = stored.clone();

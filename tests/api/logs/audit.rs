@@ -349,6 +349,8 @@ fn each_change_names_its_object_in_both_apis() {
     );
     check("POST /v3/cluster/member/remove", json!({"ID": 2}), "remove member 2 done");
     check("POST /v1/cluster/leader", json!({"to": 1}), "transfer leadership to member 1 done");
+    check("PUT /v1/cluster/witness", json!({}), "enable witness not_done");
+    check("DELETE /v1/cluster/witness", json!({}), "disable witness done");
     check("POST /v3/maintenance/defragment", json!({}), "defragment member 1 done");
     check("POST /v1/admin/scrub", json!({}), "scrub member 1 done");
     check("GET /v1/backup", json!({}), "backup member 1 done");

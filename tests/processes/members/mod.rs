@@ -6,3 +6,4 @@ mod bootstrap;
 mod changes;
 mod copies;
 mod pods;
+mod witness;

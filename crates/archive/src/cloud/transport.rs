@@ -44,7 +44,11 @@ impl Transport {
     pub(super) fn new(access: &Access, purpose: Purpose) -> Result<Self, Fault> {
         let builder = || {
             let proxies = access.proxies.clone();
-            reqwest::Client::builder()
+            let builder = reqwest::Client::builder();
+            // Only the kernel knows whether the bytes in its buffer make progress.
+            #[cfg(target_os = "linux")]
+            let builder = builder.tcp_user_timeout(purpose.stall());
+            builder
                 .no_proxy()
                 .proxy(Proxy::custom(move |url| proxies.route(url).ok().flatten()))
                 .redirect(reqwest::redirect::Policy::none())

@@ -7,6 +7,7 @@ mod host;
 mod neighbours;
 mod predecessors;
 mod probe;
+mod race;
 mod witness;
 
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -29,7 +30,8 @@ use host::NodeHost;
 use replica::node::{Alarm, Handle};
 use settings::Config;
 
-pub use probe::{Probe, Race, is_location};
+pub use probe::{Probe, is_location};
+pub use race::Race;
 
 /// How long a shutdown waits for a leader's first steps, and how often it looks.
 const START_TIMEOUT: Duration = Duration::from_secs(5);

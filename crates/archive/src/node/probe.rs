@@ -3,17 +3,14 @@
 //! One node writes an object. Every voter then writes, lists and reads one of its own, and must also
 //! find the first one, which shows that all see the same place.
 
-mod race;
-
 use super::BackupThreads;
+use super::race::Race;
 use crate::bucket::Bucket;
 use crate::encryption::Recipients;
 use archive_engine::{Fault, layout};
 use replica::node::random_u64;
 use settings::cluster::Stored;
 use state::backup::ACCESS_SETTINGS;
-
-pub use race::Race;
 
 const DIRECTORY: &str = "probes";
 const CONTENT: &[u8] = b"mmapd wrote this object to test the destination. It can be deleted.\n";
@@ -93,6 +90,11 @@ impl Probe {
         }
         self.delete(self.write()?);
         Ok(Some(()))
+    }
+
+    /// The further test for a witness. Both nodes derive the same names from `first`.
+    pub fn race(&self, first: &str) -> Result<Race, Fault> {
+        Race::new(self.bucket.clone(), format!("{DIRECTORY}/race-{}", index_of(first)?))
     }
 
     pub fn end(&self, first: String) {

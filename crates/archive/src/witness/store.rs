@@ -40,7 +40,7 @@ impl Store for WitnessStore {
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
-        match self.bucket.fetch_unhashed(name).await {
+        match self.bucket.fetch_durably(name).await {
             Ok(content) => Ok(Some(content.into())),
             Err(Fault::Missing(_)) => Ok(None),
             Err(why) => Err(why.to_string()),

@@ -1,3 +1,5 @@
+mod witness;
+
 use std::path::Path;
 
 use serde_json::json;

@@ -129,6 +129,9 @@ fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
 pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
     let advise = |kind| Kind { section: SECTION, remedy: None, ..kind };
     if let Some(leader) = solo_leader(facts) {
+        if !takes_part(facts) {
+            return;
+        }
         let partner = facts.cluster().members.iter().find(|it| it.voter && it.id != leader);
         let remedy = match partner {
             Some(it) => format!("It pairs again once node {} has caught up, and keeps up.", it.id),

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
-use super::{CONTENT, DIRECTORY, Probe, index_of};
 use crate::bucket::Bucket;
 use crate::witness::runtime;
 use api::settings::RaceResult;
@@ -25,15 +24,11 @@ pub struct Race {
     directory: String,
 }
 
-impl Probe {
-    /// The race that belongs to the object `first` of [`Self::begin`].
-    pub fn race(&self, first: &str) -> Result<Race, Fault> {
-        let directory = format!("{DIRECTORY}/race-{}", index_of(first)?);
-        Ok(Race { bucket: self.bucket.clone().for_witness()?, directory })
-    }
-}
-
 impl Race {
+    pub(super) fn new(bucket: Bucket, directory: String) -> Result<Self, Fault> {
+        Ok(Self { bucket: bucket.for_witness()?, directory })
+    }
+
     /// Each name sorts before the previous one, as those of records do.
     fn names(&self) -> Vec<String> {
         (0..RACES).rev().map(|number| format!("{}/{number:03}", self.directory)).collect()
@@ -43,7 +38,8 @@ impl Race {
     #[must_use]
     pub fn run(&self) -> RaceResult {
         let create = async |name: String| {
-            let created = self.bucket.put_new(&name, &Bytes::from_static(CONTENT)).await;
+            let created =
+                self.bucket.put_new(&name, &Bytes::from_static(b"A test of mmapd.\n")).await;
             created.err().map(|why| why.to_string())
         };
         let errors = stream::iter(self.names()).map(create).buffered(CONCURRENCY).collect();
