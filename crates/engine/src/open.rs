@@ -28,7 +28,8 @@ use store::disk::parent;
 use store::log::frame::Verified;
 use store::log::is_log_file;
 use store::{
-    Db, DbOptions, Disk, Identity, Log, LogOptions, PendingInstall, Recovered, StoreError,
+    Db, DbOptions, Disk, Identity, Log, LogOptions, NotedMembers, PendingInstall, Recovered,
+    StoreError,
 };
 use wire::Address;
 
@@ -85,8 +86,13 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
             "is empty although the database is not: mount its volume if it has one of its own",
         ));
     }
-    let (mut log, mut recovered) = Log::open(disk.clone(), log, fresh.node, || fresh)?;
     let initial = joined.unwrap_or_else(|| Membership::of(members));
+    // Only a leader repairs a log, so learners are no help.
+    let has_other_voter = |noted: &NotedMembers| {
+        membership_of(&noted.membership, &initial).voters.iter().any(|id| *id != fresh.node)
+    };
+    let (mut log, mut recovered) =
+        Log::open_as_member(disk.clone(), log, fresh.node, || fresh, has_other_voter)?;
     let noted = log.members().map(|noted| membership_of(&noted.membership, &initial));
     let alone = noted.as_ref().unwrap_or(&initial).members().len() < 2;
     let asked = log.rules().last_key_value().map_or(Rules::FIRST, |(_, newest)| *newest);
@@ -315,6 +321,7 @@ mod tests {
     use raft::message::IoToken;
     use raft::types::{ClusterId, Term};
     use store::Shrink;
+    use store::disk::FileKind;
     use testing::SimDisk;
 
     fn options() -> OpenOptions {
@@ -363,6 +370,40 @@ mod tests {
         assert_eq!((recovered.base, recovered.last), (at(2, 2), at(2, 2)));
         assert_eq!(parts.log.chain_at(Index(2)), Some(99), "what follows continues from it");
         assert!(parts.raft.is_amnesiac(), "who knows what came after it");
+    }
+
+    #[test]
+    fn a_node_that_began_alone_keeps_a_corrupt_log_for_repair_once_another_node_votes() {
+        const PAYLOAD: &[u8] = b"an acknowledged write";
+        let first_node = || {
+            let mut options = options();
+            options.members.remove(&NodeId(2));
+            options.log.repairable = false;
+            options
+        };
+        let reopen_with = |members: Membership| {
+            let disk = Arc::new(SimDisk::new(1));
+            let (mut parts, _) = open(disk.clone(), first_node()).expect("it opens");
+            for (index, payload) in [(1, PAYLOAD), (2, b"next")] {
+                parts.log.stage_own(at(1, index), EntryKind::Command, payload, 0);
+                let job = parts.log.write(IoToken(index)).expect("it writes").expect("staged");
+                parts.log.synced(job.run().expect("it syncs"));
+            }
+            parts.log.note_members(at(1, 1), &wire::encode_membership(&members)).expect("a save");
+            drop(parts);
+            let path = std::path::Path::new("/log/0000000000000000.seg");
+            let offset = disk.contents(path).windows(PAYLOAD.len()).position(|it| it == PAYLOAD);
+            let file =
+                disk.open(path, FileKind::Log, 64 << 10).expect("a disk").expect("a segment");
+            file.write_at(offset.expect("the entry") as u64, b"corrupt").expect("a write");
+            drop(file);
+            open(disk, first_node()).map(|(_, recovered)| recovered.damaged)
+        };
+        let two_voters = Membership::of(options().members);
+        assert_eq!(reopen_with(two_voters.clone()).expect("it opens"), [(Index(1), Index(1))]);
+        let with_learner =
+            Membership { voters: vec![NodeId(1)], learners: vec![NodeId(2)], ..two_voters };
+        assert!(matches!(reopen_with(with_learner), Err(StoreError::Corrupt { .. })));
     }
 
     /// Settings are written once and copied. A member may have moved or been replaced since.

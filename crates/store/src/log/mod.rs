@@ -219,6 +219,21 @@ impl Log {
         node: NodeId,
         fresh: impl FnOnce() -> Identity,
     ) -> Result<(Self, Recovered), StoreError> {
+        Self::open_as_member(disk, options, node, fresh, |_| false)
+    }
+
+    /// Like [`Self::open`], but the log is also repairable if `has_peers` accepts its saved members. The
+    /// settings of a cluster's first node do not name those that have joined since.
+    ///
+    /// # Errors
+    /// See [`Self::open`].
+    pub fn open_as_member(
+        disk: Arc<dyn Disk>,
+        mut options: LogOptions,
+        node: NodeId,
+        fresh: impl FnOnce() -> Identity,
+        has_peers: impl FnOnce(&NotedMembers) -> bool,
+    ) -> Result<(Self, Recovered), StoreError> {
         disk.make_dir(&options.dir)?;
         // An earlier process may have created, renamed or removed files without syncing the
         // directory. Recovery relies on the names it finds, so a power loss must not undo them.
@@ -233,6 +248,7 @@ impl Log {
                 from_cluster_id: false,
             });
         }
+        options.repairable |= hard.members.as_ref().is_some_and(has_peers);
         let (mut found, lost, quarantined) = salvage::recover(&*disk, &options, &mut hard)?;
         let reader = LogReader { table: Arc::new(RwLock::new(std::mem::take(&mut found.table))) };
         let mut log = Self {
