@@ -20,7 +20,7 @@ use state::rules::WITNESS;
 
 /// How long a request waits for the first record, and until the follower has read it.
 const TOLERANCE_TIMEOUT: Duration = Duration::from_secs(20);
-const TOLERANCE_POLL: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 
 /// A cluster that has a witness.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub async fn enable(mut operation: Operation<'_>) -> Result<Enabled, ApiError> {
 async fn becomes_tolerant(context: &RequestContext) -> bool {
     let tolerant = async {
         while health::report(context).await.tolerates != Some(1) {
-            sleep(TOLERANCE_POLL).await;
+            sleep(POLL).await;
         }
     };
     timeout(TOLERANCE_TIMEOUT, tolerant).await.is_ok()
@@ -77,7 +77,7 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     }
     let local = cluster::local(context);
     let partner = choose_partner(&local).map_err(rejected)?;
-    let url = working_destination(context).map_err(rejected)?;
+    let url = working_destination(context, operation.time_left()).await.map_err(rejected)?;
     // Otherwise each node's own file could lead it to another place.
     let mut next = stored.clone();
     next.entry("backup.url".into()).or_insert(url);
@@ -122,20 +122,29 @@ fn choose_partner(cluster: &ClusterBody) -> Result<&Member, String> {
     Ok(partner)
 }
 
-/// The URL of the backups. They must work, because only then can old records be deleted.
-fn working_destination(context: &RequestContext) -> Result<String, String> {
+/// The URL of the backups. They must work, because only then can old records be deleted. A new leader
+/// needs a moment to find out.
+async fn working_destination(
+    context: &RequestContext,
+    patience: Duration,
+) -> Result<String, String> {
     let backups = &context.backup_threads;
-    let Some((target, evidence)) = backups.target().zip(backups.evidence()) else {
-        return Err("it is stored with the backups; run `mmapctl backups enable URL` first".into());
+    let checked = async {
+        loop {
+            let Some((target, evidence)) = backups.target().zip(backups.evidence()) else {
+                let why = "it is stored with the backups; run `mmapctl backups enable URL` first";
+                return Err(why.into());
+            };
+            match evidence.problem {
+                Some(why) => return Err(format!("backups are failing: {why}")),
+                None if evidence.restorable => return Ok(target.url),
+                None => sleep(POLL).await,
+            }
+        }
     };
-    if let Some(why) = evidence.problem {
-        return Err(format!("backups are failing: {why}"));
-    }
-    if !evidence.restorable {
-        let why = "no backup can be restored yet; try again once `mmapctl backups` shows one";
-        return Err(why.into());
-    }
-    Ok(target.url)
+    timeout(patience, checked).await.unwrap_or_else(|_| {
+        Err("no backup can be restored yet; try again once `mmapctl backups` shows one".into())
+    })
 }
 
 #[cfg(test)]

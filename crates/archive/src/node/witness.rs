@@ -16,7 +16,7 @@ use super::Shared;
 use crate::witness::{WitnessStore, runtime};
 use archive_engine::{Fault, Host, Observed, Target};
 use engine::witness::{Job, KEPT_RECORDS, prune};
-use raft::types::Index;
+use raft::types::{Index, Term};
 
 /// Each append lists the records, which in a directory takes longer the more there are.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ struct Runner<'a> {
     /// The last store, so that its connections are reused.
     opened: RefCell<Option<(Target, Rc<WitnessStore>)>>,
     /// The last term in which [`Self::wait_for_settings`] has waited.
-    settled_term: Cell<Option<u64>>,
+    settled_term: Cell<Option<Term>>,
 }
 
 impl Shared {
@@ -65,7 +65,7 @@ impl Runner<'_> {
 
     async fn run(&self, job: Job) {
         let host = &self.shared.host;
-        self.wait_for_settings().await;
+        self.wait_for_settings(&job).await;
         let done = match host.observe().and_then(|seen| self.store(&seen)) {
             Ok(store) => job.run(&*store).await,
             Err(why) => job.fail(format!("cannot open the archive: {why}")),
@@ -76,13 +76,12 @@ impl Runner<'_> {
     /// Once in each term, waits until this node has applied the entries that it knows to be committed. They
     /// may have set the archive's URL or enabled encryption, and a restart replays them. A solo leader
     /// applies each later change before it acknowledges it.
-    async fn wait_for_settings(&self) {
-        let node = &self.shared.host.node;
-        let status = node.status();
-        if self.settled_term.get() != Some(status.term) {
+    async fn wait_for_settings(&self, job: &Job) {
+        if self.settled_term.get() != Some(job.term) {
+            let mut applied = self.shared.host.node.applied();
             // An error means that the node has stopped.
-            drop(node.applied().wait_for(|applied| *applied >= status.commit_index).await);
-            self.settled_term.set(Some(status.term));
+            drop(applied.wait_for(|applied| *applied >= job.commit.0).await);
+            self.settled_term.set(Some(job.term));
         }
     }
 

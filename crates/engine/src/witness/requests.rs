@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::record::{DIRECTORY, DecodeError, Holder, Name, Record, Segment};
+use raft::types::{Index, Term};
 
 /// For how long after the start of a successful request a solo leader confirms reads alone. A recovery
 /// waits this long.
@@ -99,6 +100,9 @@ pub struct Job {
     pub(crate) ticket: u64,
     pub(crate) id: u64,
     pub(crate) request: Request,
+    /// The node's term and commit index when it issued the job.
+    pub term: Term,
+    pub commit: Index,
 }
 
 /// The result of a [`Job`].
@@ -110,7 +114,7 @@ pub struct Done {
 
 impl Job {
     pub async fn run(self, store: &impl Store) -> Done {
-        let Self { ticket, id, request } = self;
+        let Self { ticket, id, request, .. } = self;
         let outcome = match request {
             Request::Read { seen } => read(store, id, seen).await,
             Request::Append { number, record } => append(store, Name { id, number }, record).await,

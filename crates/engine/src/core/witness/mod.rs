@@ -220,7 +220,8 @@ impl<W> Core<W> {
                 let ticket = self.witness.last_ticket;
                 actions.witness = self.with_protocol(|protocol, facts| {
                     protocol.sent(ticket, &request, facts);
-                    Job { ticket, id: protocol.id(), request }
+                    let (term, commit) = (facts.raft.term(), facts.raft.commit());
+                    Job { ticket, id: protocol.id(), request, term, commit }
                 });
                 Ok(())
             }

@@ -1,7 +1,7 @@
 //! Turns the members' alarms into findings.
 
 use super::capacity::describe_disk;
-use super::findings::{Findings, about};
+use super::findings::{Findings, about, cause};
 use super::{Facts, Report, members, witness};
 use api::answers::Replaced;
 use api::findings::{self, Alarm, Kind};
@@ -107,7 +107,7 @@ fn details(facts: &Facts, Report { status, observed, .. }: &Report, alarm: Alarm
         details.extend(witness::explain_alarm(facts, status.id, evidence));
     }
     if let Some(backups) = observed.backups.as_ref().filter(|_| alarm == Alarm::Backup) {
-        details.extend(backups.problem.iter().map(|it| format!("Cause: {it}.")));
+        details.extend(backups.problem.as_deref().map(cause));
         let age = backups.checked_ms.map(|at| about(observed.time_ms.saturating_sub(at)));
         details.extend(age.map(|age| format!("The archive was last checked {age} ago.")));
     }

@@ -30,6 +30,12 @@ impl Findings {
     }
 }
 
+/// An error's text as a sentence.
+pub(super) fn cause(error: &str) -> String {
+    let end = if error.ends_with(['.', '?']) { "" } else { "." };
+    format!("Cause: {error}{end}")
+}
+
 /// A duration for people, rounded down to a unit of which it has at least two.
 pub(super) fn about(ms: u64) -> String {
     let units =

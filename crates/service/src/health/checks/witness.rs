@@ -4,7 +4,7 @@
 //! that reaches it may still be unable to lead.
 
 use super::Facts;
-use super::findings::Findings;
+use super::findings::{Findings, cause};
 use api::answers::WitnessState;
 use api::findings::{self, Alarm, Kind};
 use api::health::Severity::{Advice, Failure};
@@ -156,7 +156,7 @@ pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
 pub(super) fn explain_alarm(facts: &Facts, id: u64, evidence: &WitnessEvidence) -> Vec<String> {
     if let Some(why) = &evidence.failure {
         let remedy = "Check the backup destination, and this node's access to it.";
-        return vec![format!("Cause: {why}."), remedy.into()];
+        return vec![cause(why), remedy.into()];
     }
     let Some(why) = &evidence.loss else { return Vec::new() };
     let remedy = if solo_leader(facts) == Some(id) {
