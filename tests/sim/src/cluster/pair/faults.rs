@@ -42,6 +42,16 @@ pub(super) async fn cause_faults(task: Task) {
     }
 }
 
+/// Only some moments allow it, so without retries few seeds would have this fault.
+async fn roll_back_bucket_soon(task: Task) {
+    for _ in 0..20 {
+        task.sleep(100_000).await;
+        if task.with(|sim| !sim.chaos || sim.damage_bucket(RolledBack)).await {
+            return;
+        }
+    }
+}
+
 impl Sim {
     pub(in crate::cluster) fn draw_voter(&mut self) -> usize {
         let voters = self.ruling().voters.clone();
@@ -104,7 +114,9 @@ impl Sim {
             6 | 7 if plan.losses => {
                 let damage =
                     [Emptied, MarkerDeleted, RecordCorrupted, RolledBack][self.rng.index(4)];
-                self.damage_bucket(damage);
+                if !self.damage_bucket(damage) && matches!(damage, RolledBack) {
+                    self.spawn(None, roll_back_bucket_soon);
+                }
             }
             8 | 9 if plan.rollbacks => self.roll_back(node),
             // The other node misses both a takeover and the rollback that follows it.
@@ -181,8 +193,11 @@ impl Sim {
         self.note_situation("rolled-back disks");
     }
 
-    pub(super) fn damage_bucket(&mut self, damage: BucketDamage) {
-        let (Some(id), true) = (self.ruling().witness, self.may_lose_a_copy()) else { return };
+    /// Returns `false` if the pair could not survive this damage now.
+    pub(super) fn damage_bucket(&mut self, damage: BucketDamage) -> bool {
+        let (Some(id), true) = (self.ruling().witness, self.may_lose_a_copy()) else {
+            return false;
+        };
         let bucket = &mut self.pair.bucket;
         let sequence = bucket.sequences.get_mut(&id).expect("it is intact");
         let newest = Name { id, number: sequence.highest };
@@ -204,13 +219,13 @@ impl Sim {
             }
             RolledBack => {
                 // A node that has not seen a takeover must not find the bucket without it.
-                let [.., (previous, _), (last, _)] = &sequence.appended[..] else { return };
+                let [.., (previous, _), (last, _)] = &sequence.appended[..] else { return false };
                 let is_takeover =
                     matches!(last.holder, Holder::Solo(_)) && last.term != previous.term;
                 let has_previous =
                     bucket.objects.contains_key(&Name { number: newest.number - 1, id });
                 if is_takeover || !has_previous || Rc::strong_count(&bucket.in_flight) > 1 {
-                    return;
+                    return false;
                 }
                 bucket.objects.remove(&newest);
                 sequence.highest -= 1;
@@ -219,5 +234,6 @@ impl Sim {
             }
         };
         self.note_situation(situation);
+        true
     }
 }
