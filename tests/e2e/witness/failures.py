@@ -15,6 +15,7 @@ from tests.e2e.witness.pair import (
     DEADLINE,
     LEADERLESS,
     LOG_BEHIND,
+    NO_BUCKET,
     NO_SEGMENTS,
     RESTARTED,
     SERVED_ALONE,
@@ -44,12 +45,9 @@ def corrupt_log(pair: Pair, node: int) -> None:
 
 
 def take_images(pair: Pair, *nodes: int) -> None:
-    for node in nodes:
-        pair.freeze(node)
-    for node in nodes:
-        pair.take_image(node)
-    for node in nodes:
-        pair.thaw(node)
+    with pair.frozen(*nodes):
+        for node in nodes:
+            pair.take_image(node)
 
 
 def from_archive(pair: Pair, survivor: int) -> list[str]:
@@ -185,27 +183,35 @@ def gets_a_new_witness(pair: Pair, old_id: str) -> None:
 def the_bucket_is_emptied(pair: Pair) -> None:
     pair.enable()
     old_id = pair.witness(0)["id"]
-    for path in list(pair.archive.iterdir()):
-        path.rename(pair.folder / f"deleted-{path.name}")
+    with pair.frozen(*BOTH):
+        run("find", pair.archive, "-type", "f", "-delete")
+    gets_a_new_witness(pair, old_id)
+
+
+def the_archive_directory_is_deleted(pair: Pair) -> None:
+    pair.enable()
+    old_id = pair.witness(0)["id"]
+    with pair.frozen(*BOTH):
+        [directory] = pair.archive.iterdir()
+        shutil.rmtree(directory)
+    # The nodes cannot tell this from an unmounted volume, so the operator decides.
+    pair.both_serve_without_witness()
+    pair.wait_for_health(0, "the remedy", lambda it: any("mmapctl backups now" in found["observed"] for found in it["findings"]))
+    assert pair.witness(0)["id"] == old_id
+    pair.mmapctl(0, "backups", "now")
     gets_a_new_witness(pair, old_id)
 
 
 def the_bucket_is_rolled_back(pair: Pair) -> None:
     pair.enable()
     old_id = pair.witness(0)["id"]
-    for node in BOTH:
-        pair.freeze(node)
-    image = shutil.copytree(pair.archive, pair.folder / "old-archive")
-    for node in BOTH:
-        pair.thaw(node)
+    with pair.frozen(*BOTH):
+        image = shutil.copytree(pair.archive, pair.folder / "old-archive")
     pair.start(pair.take_over()[1])
     pair.paired()
-    for node in BOTH:
-        pair.freeze(node)
-    shutil.rmtree(pair.archive)
-    image.rename(pair.archive)
-    for node in BOTH:
-        pair.thaw(node)
+    with pair.frozen(*BOTH):
+        shutil.rmtree(pair.archive)
+        image.rename(pair.archive)
     gets_a_new_witness(pair, old_id)
 
 
@@ -235,7 +241,7 @@ def the_solo_node_restarts(pair: Pair) -> None:
     pair.kill(solo)
     with pair.without_bucket():
         pair.start(solo)
-        pair.stays_down("no response from the witness", solo)
+        pair.stays_down(NO_BUCKET, solo)
     pair.solo(solo)
     pair.start(dead)
     pair.paired()
@@ -264,7 +270,7 @@ def the_bucket_fails_while_a_node_is_down(pair: Pair) -> None:
         assert {item["key"]: item["value"] for item in stale} == pair.acknowledged
         time.sleep(max(0, expiry + 5 - time.monotonic()))
         assert is_rejected()
-        pair.wait_for_health(solo, "the failing witness", lambda it: findings(it, "witness-failing"))
+        pair.stays_down(NO_BUCKET, solo)
     pair.write(solo)
     status, body = pair.request(solo, "GET", f"/v1/leases/{lease}")
     assert status == 200, f"the lease expired during the outage: {body}"
@@ -394,10 +400,18 @@ def an_encrypted_archive_needs_its_key_only_for_a_recovery(pair: Pair) -> None:
     pair.recover(partner, "--majority-is-lost", "--identity=backup.key")
 
 
-def a_rehearsal_does_not_stop_a_solo_leader(pair: Pair) -> None:
+def solo_with_a_complete_archive(pair: Pair) -> int:
+    """Returns a solo leader. A full backup and the witness's records together have all writes."""
     pair.configure(NO_SEGMENTS)
     pair.enable()
     solo, _ = pair.take_over()
+    pair.mmapctl(solo, "backups", "now")
+    pair.write(solo)
+    return solo
+
+
+def a_rehearsal_does_not_stop_a_solo_leader(pair: Pair) -> None:
+    solo = solo_with_a_complete_archive(pair)
     term = pair.term(solo)
     pair.recover(SPARE, "--rehearse", *from_archive(pair, solo))
     pair.solo(solo)
@@ -405,9 +419,7 @@ def a_rehearsal_does_not_stop_a_solo_leader(pair: Pair) -> None:
 
 
 def a_recovery_with_a_new_ca_leaves_the_witness_alone(pair: Pair) -> None:
-    pair.configure(NO_SEGMENTS)
-    pair.enable()
-    solo, _ = pair.take_over()
+    solo = solo_with_a_complete_archive(pair)
     term = pair.term(solo)
     pair.cut(solo, SPARE)
     pair.recover(SPARE, "--majority-is-lost", "--new-ca", *from_archive(pair, solo)[:2])
@@ -431,8 +443,8 @@ def a_recovery_stops_a_solo_leader_that_it_cannot_reach(pair: Pair) -> None:
 if __name__ == "__main__":
     main("tests.e2e.witness.failures", named(
         either_node_dies, either_node_hangs, the_leader_of_an_idle_cluster_vanishes, either_disk_stalls, either_disk_fills,
-        either_log_is_corrupt, the_link_fails, the_bucket_fails, the_bucket_is_emptied, the_bucket_is_rolled_back,
-        either_node_restarts_from_an_old_image, the_solo_node_restarts, the_bucket_fails_while_a_node_is_down, both_restart,
+        either_log_is_corrupt, the_link_fails, the_bucket_fails, the_bucket_is_emptied, the_archive_directory_is_deleted,
+        the_bucket_is_rolled_back, either_node_restarts_from_an_old_image, the_solo_node_restarts, the_bucket_fails_while_a_node_is_down, both_restart,
         both_restart_and_only_one_returns, the_solo_node_dies_and_returns, the_solo_node_dies_and_a_recovery_loses_nothing,
         the_solo_node_is_corrupt, the_solo_node_restarts_from_an_old_image, both_restart_from_old_images,
         an_encrypted_archive_needs_its_key_only_for_a_recovery, a_rehearsal_does_not_stop_a_solo_leader,

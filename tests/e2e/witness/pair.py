@@ -34,6 +34,7 @@ ELECTION_SECONDS = 2
 # What `health` says in each case without service.
 RESTARTED = "has restarted.*mmapd recover"
 SERVED_ALONE = "node {} has served alone, and may still do so.*mmapd recover"
+NO_BUCKET = "witness.*[Rr]epair"
 LOG_BEHIND = "log lacks entries.*mmapd recover"
 BOTH_BEHIND = "Neither node has all the entries.*Stop both.*mmapd recover"
 LEADERLESS = {"no-quorum", "no-leader"}
@@ -299,6 +300,16 @@ class Pair(Cluster):
 
     def thaw(self, node: int) -> None:
         self.processes[node].send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def frozen(self, *nodes: int) -> Iterator[None]:
+        for node in nodes:
+            self.freeze(node)
+        for node in nodes:
+            os.waitid(os.P_PID, self.processes[node].pid, os.WSTOPPED)
+        yield
+        for node in nodes:
+            self.thaw(node)
 
     def kill_both(self) -> None:
         """Neither sees the other die."""
