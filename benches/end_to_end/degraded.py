@@ -65,9 +65,9 @@ CASES = [*FAULTS, *LOADS]
 
 
 @contextlib.contextmanager
-def new_cluster(setup: Any, kind: type[SomeCluster], model: Model, label: str) -> Iterator[SomeCluster]:
+def new_cluster(setup: Any, kind: Callable[..., SomeCluster], model: Model, label: str, nodes: int = 3) -> Iterator[SomeCluster]:
     """A running cluster. Its logs are kept beside the data directory."""
-    cluster = setup.start(partial(kind, model=model), 3)
+    cluster = setup.start(partial(kind, model=model), nodes)
     try:
         yield cluster
     finally:

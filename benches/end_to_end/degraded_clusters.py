@@ -49,7 +49,8 @@ class Cluster(Clustered):
     #: Only those lines of a watch's response that report a change contain this.
     change_marker: bytes
 
-    def __init__(self, nodes: int, folder: str, settings: dict[str, str], model: Model) -> None:
+    def __init__(self, nodes: int, folder: str, settings: dict[str, str], model: Model, switch: Switch | None = None) -> None:
+        """`Model.PACKETS` creates a network, unless `switch` is an existing one."""
         super().__init__(nodes, folder, settings)
         self.model, self.nodes = model, list(range(1, nodes + 1))
         self.disks = {node: Disk() for node in self.nodes}
@@ -58,7 +59,7 @@ class Cluster(Clustered):
             ports = {node: urlsplit(url).port or 0 for node, url in self.peer_listeners().items()}
             self.network = Network(ports, lambda: {node: process.pid for node, process in list(self.processes.items())})
         elif model is Model.PACKETS:
-            self.switch = Switch(self.nodes)
+            self.switch = switch or Switch(self.nodes)
             for urls in (self.bases, self.peer_listeners()):
                 urls.update({node: url.replace("127.0.0.1", self.switch.address(node)) for node, url in urls.items()})
 

@@ -11,6 +11,8 @@ from fleet_hosts import ROUTE_LOOPBACK, enter_new_network
 
 # mmapd needs no authentication on loopback addresses.
 SUBNET = "127.0.1"
+# Where the nodes reach this process.
+OWN_ADDRESS = f"{SUBNET}.254"
 LARGEST_PACKET = 1400
 
 
@@ -26,7 +28,7 @@ class Switch:
 
     def __init__(self, nodes: list[int]) -> None:
         enter_new_network()
-        shell(f"ip link add switch up type bridge; ip address add {SUBNET}.254/24 dev switch; "
+        shell(f"ip link add switch up type bridge; ip address add {OWN_ADDRESS}/24 dev switch; "
               f"ip route add {SUBNET}.0/24 dev switch table local")
         for node in nodes:
             shell(f"ip link add access{node} up type bridge; ip link add uplink{node} type veth peer name port{node}; "
@@ -48,6 +50,23 @@ class Switch:
     def drop_large_packets_from(node: int) -> None:
         """A token bucket drops every packet that exceeds its size."""
         shell(f"tc qdisc add dev uplink{node} root tbf rate 100mbit burst {LARGEST_PACKET} limit 1mb")
+
+    @staticmethod
+    def unplug(node: int) -> None:
+        shell(f"ip link set port{node} nomaster")
+
+    @staticmethod
+    def separate(nodes: list[int]) -> None:
+        """The nodes lose each other, and still reach this process."""
+        for node in nodes:
+            shell(f"bridge link set dev port{node} isolated on")
+
+    @staticmethod
+    def reset(nodes: list[int]) -> None:
+        """Prepares for new nodes, after `unplug` or `separate`. The kernel may not have removed the old nodes' devices yet."""
+        for node in nodes:
+            shell(f"ip link set port{node} nomaster; ip link set port{node} master switch; ip link delete edge{node} 2>/dev/null || true")
+        shell("ip neighbour flush dev switch")
 
     @staticmethod
     def dropped_packets(node: int) -> int:

@@ -52,6 +52,8 @@ from stores import restart, sizes, values
 from systems import Bare, Mmapd, OtherEtcdGrpc
 from throughput import throughput
 from watch import watch
+from witness import CASES as WITNESS_CASES
+from witness import witness
 from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -59,9 +61,10 @@ PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large"
          "steady": steady, "eviction": eviction,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
-         "writes": writes, "counters": counters, "neighbour": neighbour, "fleet": fleet, "cold": cold, "degraded": degraded}
+         "writes": writes, "counters": counters, "neighbour": neighbour, "fleet": fleet, "cold": cold, "degraded": degraded,
+         "witness": witness}
 # The parts whose cases --cases selects.
-PART_CASES = {"stalls": [*CASES], "degraded": DEGRADED_CASES, "space": SPACE_CASES}
+PART_CASES = {"stalls": [*CASES], "degraded": DEGRADED_CASES, "space": SPACE_CASES, "witness": WITNESS_CASES}
 ALL_CASES = [case for cases in PART_CASES.values() for case in cases]
 
 
@@ -166,7 +169,7 @@ def main():
     parser.add_argument("--tasks", default=",".join(TASKS), help="those of cold: %(default)s")
     parser.add_argument("--no-etcd", action="store_true", help="cold and degraded without it")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
-    parser.add_argument("--cases", default=",".join(ALL_CASES), help="those of stalls, degraded and space: %(default)s")
+    parser.add_argument("--cases", default=",".join(ALL_CASES), help="those of stalls, degraded, space and witness: %(default)s")
     parser.add_argument("--processes", help="the sizes of fleet: 3000,4500")
     parser.add_argument("--cpu-percent", type=int, default=100, help="the part of a core that the nodes of fleet get")
     parser.add_argument("--lock-ttl", type=int, default=TTL, help="seconds, for the processes of fleet that want a lock: %(default)s")
