@@ -14,8 +14,8 @@ use crate::witness::{Survivor, Upload, choose};
 use archive_engine::Fault;
 use archive_engine::inventory::{Inventory, Listed};
 use archive_engine::layout::Segment;
-use engine::witness::{DecodeError, Name, Record};
-use raft::types::{Index, LogId};
+use engine::witness::{DecodeError, Last, Name, Record};
+use raft::types::Index;
 use replica::node::offline::Survey;
 use store::log::frame::Frames;
 
@@ -76,7 +76,7 @@ struct Uncovered {
     recorded: BTreeMap<String, Recorded>,
     kept_bytes: u64,
     /// The latest `last` of any witness, and that witness's ID.
-    latest: Option<(LogId, u64)>,
+    latest: Option<(Last, u64)>,
 }
 
 impl Uncovered {
@@ -107,7 +107,8 @@ impl Archive<'_> {
         }
         let Uncovered { uploads, recorded, latest, .. } = uncovered;
         self.listing.recorded = recorded;
-        let chosen = self.choose_uploads(&uploads, &inventory, survivor);
+        let chosen =
+            self.choose_uploads(&uploads, &inventory, survivor, latest.map(|(last, _)| last));
 
         let Listing { mut objects, mut recorded, .. } = self.listing;
         recorded.retain(|name, _| chosen.contains(name));
@@ -140,8 +141,10 @@ impl Archive<'_> {
                 }
                 decoded => decoded?,
             };
-            let newest = *newest.get_or_insert(record.last.id);
-            found.latest = found.latest.max(Some((newest, name.id)));
+            let newest = *newest.get_or_insert(record.last);
+            if found.latest.is_none_or(|(known, id)| (known.id, id) < (newest.id, name.id)) {
+                found.latest = Some((newest, name.id));
+            }
             if record.last.id.index <= Index(covered) {
                 break;
             }
@@ -150,7 +153,7 @@ impl Archive<'_> {
                 && segment.last > covered
                 && self.listing.find(&segment.name).is_none()
             {
-                let upload = Upload { record, segment, newest };
+                let upload = Upload { record, segment, newest: newest.id };
                 found.add(upload, listed, content, self.source.budget.ahead_bytes);
             }
         }
@@ -166,11 +169,12 @@ impl Archive<'_> {
         uploads: &[Upload],
         inventory: &Inventory,
         survivor: Option<&Survey>,
+        witnessed: Option<Last>,
     ) -> BTreeSet<String> {
         let in_fulls = inventory.fulls.iter().map(|it| (it.manifest.index, it.manifest.chain));
         let named = inventory.segments.iter().map(|it| (it.last, it.chain)).chain(in_fulls);
         let chain = |index| survivor?.chain(index);
-        let survivor = survivor.map(|it| Survivor { end: it.end(), chain: &chain });
+        let survivor = survivor.map(|it| Survivor { end: it.end(), chain: &chain, witnessed });
         let continues = |segment: &Segment, index: u64, chain: u64| {
             let frames = self.read_segment(segment).ok()?;
             let mut entries = Frames::new(&frames).map_while(Result::ok);

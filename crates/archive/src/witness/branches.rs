@@ -11,6 +11,10 @@
 //! | its branch contradicts a higher one that is used | a deposed leader, or an older witness |
 //! | its branch contradicts a survivor whose log ends in a later term | the same |
 //!
+//! The last row has an exception. Nodes that were rolled back elect each other in later terms, but commit
+//! nothing while they lack the witness's last entry. So such a survivor's uncommitted entries refute no
+//! branch that has committed any.
+//!
 //! Any other branch replaces a survivor's uncommitted entries where they differ. A branch after a gap
 //! stays too, so that the gap is reported.
 
@@ -19,7 +23,7 @@ use std::collections::BTreeMap;
 
 use archive_engine::layout::Segment;
 use engine::recovery_source::SurvivorEnd;
-use engine::witness::Record;
+use engine::witness::{Last, Record};
 use raft::types::{Index, LogId};
 
 /// A record with entries.
@@ -36,6 +40,17 @@ pub(crate) struct Survivor<'a> {
     pub(crate) end: SurvivorEnd,
     /// `None` for an entry outside its log.
     pub(crate) chain: &'a dyn Fn(Index) -> Option<u64>,
+    /// The latest `last` of any witness.
+    pub(crate) witnessed: Option<Last>,
+}
+
+impl Survivor<'_> {
+    /// An entry that its committed ones contradict does not count, because a copy has recorded it.
+    fn lacks_witnessed_entry(self) -> bool {
+        self.witnessed.is_some_and(|Last { id, chain }| {
+            id.index > self.end.committed.index && (self.chain)(id.index) != Some(chain)
+        })
+    }
 }
 
 /// Whether a segment's next entry continues the entry with this index and chain hash. `None` if the
@@ -123,6 +138,13 @@ impl Branch<'_> {
         self.tip.term < tip.term && self.tip.index >= tip.index
     }
 
+    /// Whether an upload ends with an entry of its writer's term, which commits it.
+    fn has_commit(&self) -> bool {
+        self.uploads.iter().any(|Upload { record, segment, .. }| {
+            record.last.id == LogId { term: record.term, index: Index(segment.last) }
+        })
+    }
+
     /// Compares it with a survivor's entries up to `index`. The last shared index decides.
     fn matches(&self, survivor: Survivor<'_>, index: u64) -> Option<bool> {
         let index = index.min(self.last);
@@ -158,7 +180,8 @@ impl<'a> ChosenLog<'a> {
     }
 
     fn survivor_contradicts(&self, survivor: Survivor<'_>, branch: &Branch<'_>) -> bool {
-        let last = survivor.end.last;
+        let is_outvoted = survivor.lacks_witnessed_entry() && branch.has_commit();
+        let last = if is_outvoted { survivor.end.committed } else { survivor.end.last };
         let prevailing = if last.term > branch.tip.term { last.index.0 } else { self.confirmed };
         branch.is_replaced_by(last) || branch.matches(survivor, prevailing) == Some(false)
     }
@@ -178,7 +201,7 @@ impl<'a> ChosenLog<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::witness::{Holder, Last};
+    use engine::witness::Holder;
     use raft::types::Term;
 
     /// The terms of a log's entries, one digit each. The chain hash is the number that they form.
@@ -198,7 +221,7 @@ mod tests {
         let (first, last, id) = (first as u64, last as u64, tip(log));
         let record = Record {
             term: id.term,
-            last: Last { id, chain: 0 },
+            last: Last { id, chain: log.parse().unwrap() },
             holder: Holder::Nobody,
             entries: Some((Index(first), Index(last))),
         };
@@ -285,9 +308,21 @@ mod tests {
             ..BASE
         },
         Case {
-            why: "a survivor's tail of a later term stays",
+            why: "a survivor's tail of a later term stays if a witness has recorded it",
             survivor: Some(("11333", 2)),
-            witnesses: &[&[(("1122", 3, 4), false)]],
+            witnesses: &[&[(("1122", 3, 4), false)], &[(("1133", 4, 4), true)]],
+            ..BASE
+        },
+        Case {
+            why: "a survivor's tail of a later term beats entries that no upload has committed",
+            survivor: Some(("11333", 2)),
+            witnesses: &[&[(("11222", 3, 4), false)]],
+            ..BASE
+        },
+        Case {
+            why: "nodes that were rolled back have committed nothing in their later terms",
+            survivor: Some(("1134", 2)),
+            witnesses: &[&[(("112222", 6, 6), true), (("11222", 3, 5), true)]],
             ..BASE
         },
         Case {
@@ -334,6 +369,11 @@ mod tests {
             let survivor = survivor.map(|(log, committed)| Survivor {
                 end: SurvivorEnd { last: tip(log), committed: tip(&log[..committed]) },
                 chain: &own_chain,
+                witnessed: uploads
+                    .iter()
+                    .filter(|it| it.record.last.id == it.newest)
+                    .map(|it| it.record.last)
+                    .max_by_key(|it| it.id),
             });
             let continues = |segment: &Segment, index, other| {
                 has_key.then(|| chain(&segment.name, index) == Some(other))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::files::{Recovered, Site};
 use crate::model::{Cluster, Full, Object, Survivor};
-use archive::recovery::{Growth, PlanError, plan};
+use archive::recovery::{Growth, PlanError, RecoverySource, plan};
 use archive::{Error, Target, layout};
 use engine::witness::{Holder, Last, Name, NamedProcess, Record, Segment};
 use raft::types::{Index, NodeId};
@@ -192,7 +192,18 @@ fn stale_records_of_two_witnesses_are_ignored() {
 fn a_survivors_later_term_beats_an_upload_although_it_is_not_known_to_be_committed() {
     let pair = Pair::new(survivor(8, 12, 12));
     pair.upload_branch(1, 1, 8, 9..=10);
+    pair.pair(1, 2, 11);
     pair.assert_recovers(12);
+}
+
+#[test]
+fn uploads_beat_the_later_term_of_a_survivor_that_was_rolled_back() {
+    let pair = Pair::new(survivor(8, 12, 12));
+    pair.upload_branch(1, 1, 8, 9..=10);
+    let plan = plan(pair.site.inputs(Target::Latest), &drop).unwrap();
+    assert_eq!((plan.source, plan.latest.index), (RecoverySource::Archive, 10));
+    let recovered = pair.site.recover(Target::Latest).unwrap();
+    assert_eq!(recovered.state, pair.site.restore(Target::Latest).unwrap().state);
 }
 
 #[test]

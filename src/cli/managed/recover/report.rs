@@ -29,9 +29,9 @@ pub(super) fn rows(rows: &[Row]) -> Result<(), Fatal> {
 pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
     row("survivor", &plan.inputs.survivor.map_or_else(|| "none".into(), survivor))?;
     let archive = match (&plan.archive, &plan.original) {
-        (Some(found), _) => archive(found),
+        (Some(found), _) => archive(found, plan.latest.index),
         (None, Some(original)) => {
-            format!("{}; it is the original's, and is only watched", archive(original))
+            format!("{}; it is the original's, and is only watched", archive(original, 0))
         }
         (None, None) if plan.inputs.url == ArchiveUrl::Ignored => {
             "none, because of --without-archive".into()
@@ -39,6 +39,11 @@ pub(super) fn sources(plan: &Plan<'_>) -> Result<(), Fatal> {
         (None, None) => "none; if the cluster had continuous backups, pass --from URL".into(),
     };
     row("archive", &archive)?;
+    if plan.archive.as_ref().is_some_and(|it| it.latest_witness().is_some()) {
+        let text = "its records count as part of the archive; the recovered cluster has no witness \
+                    until you run `mmapctl witness enable`";
+        row("witness", text)?;
+    }
     let last = plan.latest.index;
     let restorable = plan.archive.as_ref().and_then(|it| it.latest).map(|it| it.index);
     let source = match (plan.inputs.target, plan.source) {
@@ -101,7 +106,8 @@ fn survivor(survey: &Survey) -> String {
     text
 }
 
-fn archive(found: &FoundArchive<'_>) -> String {
+/// `reached` is the last entry that the recovery gets from it and the survivor together.
+fn archive(found: &FoundArchive<'_>, reached: u64) -> String {
     let Some(latest) = found.latest else {
         return format!(
             "{} has log up to entry {}, but no complete backup",
@@ -113,6 +119,9 @@ fn archive(found: &FoundArchive<'_>) -> String {
     let mut text = format!("{} ends at entry {} ({time})", found.url(), latest.index);
     if found.last_entry() > latest.index {
         text += &format!("; it continues to entry {}, but has a gap", found.last_entry());
+        if reached >= found.last_entry() {
+            text += ", which the survivor fills";
+        }
     }
     text
 }
