@@ -45,8 +45,8 @@ from tests.support.nodes import get, wait_for
 LOGS = ROOT / "target/witness/torture"
 # The bucket has its own address, so that a node can lose it and keep its clients.
 BUCKET = CLIENTS + 1
-# Segments are rolled and checkpoints made all the time.
-SMALL_FILES = {"MMAPD_STORAGE__SEGMENT": "64KiB", "MMAPD_STORAGE__LOG_RETAIN": "64KiB", "MMAPD_STORAGE__CHECKPOINT_INTERVAL": "2s"}
+# Segments are rolled and checkpoints made all the time, and a node that was away for long needs a snapshot.
+SMALL_FILES = {"MMAPD_STORAGE__SEGMENT": "64KiB", "MMAPD_STORAGE__LOG_RETAIN": "0B", "MMAPD_STORAGE__CHECKPOINT_INTERVAL": "2s"}
 COUNTING_CLIENTS, RECORDING_CLIENTS = 4, 4
 # The increments that show that the pair serves, and the rounds of failed requests that show that it does not.
 PROGRESS, REJECTIONS = 20, 3
