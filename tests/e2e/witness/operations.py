@@ -28,13 +28,14 @@ def enabling_needs_working_backups_and_two_running_nodes(pair: Pair) -> None:
     pair.bootstrap()
     pair.cannot_enable("backups enable")
     pair.mmapctl(0, "backups", "enable", pair.archive)
-    with pair.without_bucket():
-        pair.cannot_enable(str(pair.archive))
     pair.kill(1)
     pair.cannot_enable("ode 2")
-    assert not pair.records()
     pair.start(1)
     pair.serves(*BOTH)
+    pair.wait_for_health(0, "both nodes", lambda it: it["verdict"] == "healthy")
+    with pair.without_bucket():
+        pair.cannot_enable(str(pair.archive))
+    assert not pair.records()
     pair.wait_for_health(0, "working backups", lambda it: it["verdict"] == "healthy")
     # Through the member that still waits for a third.
     pair.mmapctl(1, "witness", "enable")
@@ -127,7 +128,9 @@ def a_paired_copy(pair: Pair) -> Iterator[None]:
     """Runs copies of both disks in a separate network with the same addresses. The originals must be frozen or stopped."""
     run("ip", "netns", "add", "copy")
     run("ip", "-n", "copy", "link", "set", "lo", "up")
-    launcher = ["ip", "netns", "exec", "copy", str(pair.binary)]
+    # The config files have absolute paths. `ip netns exec` keeps these mounts private.
+    with_disks = 'mount --bind copy/0 0; mount --bind copy/1 1; exec "$0" "$@"'
+    launcher = ["ip", "netns", "exec", "copy", "sh", "-ec", with_disks, str(pair.binary)]
     (pair.folder / "copy").mkdir()
     for node in BOTH:
         run("ip", "-n", "copy", "addr", "add", f"{address(node)}/32", "dev", "lo")
@@ -135,12 +138,12 @@ def a_paired_copy(pair: Pair) -> Iterator[None]:
     before, copies = pair.records(), []
     for node in BOTH:
         with (pair.logs / f"copy-{node}.log").open("wb") as log:
-            copies.append(subprocess.Popen([*launcher, *pair.arguments(node)], cwd=pair.folder / "copy",
+            copies.append(subprocess.Popen([*launcher, *pair.arguments(node)], cwd=pair.folder,
                                            env={**pair.env, **pair.settings}, stdout=log, stderr=log))
 
     def has_paired() -> bool:
         return '"paired"' in subprocess.run([*launcher, "cluster", "--output=json"], env=pair.env | pair.login(0),
-                                            capture_output=True, text=True, check=False).stdout
+                                            cwd=pair.folder, capture_output=True, text=True, check=False).stdout
 
     wait_for(lambda: has_paired() and pair.records() != before, "the copy has appended a record", DEADLINE, 1)
     yield
@@ -155,11 +158,9 @@ def a_copy_of_both_machines_does_not_stop_a_paired_original(pair: Pair) -> None:
     pair.enable()
     old_id = pair.witness(0)["id"]
     # Otherwise the original could append a record that the copy's log lacks, and the copy would never lead.
-    for node in BOTH:
-        pair.freeze(node)
-    with a_paired_copy(pair):
-        for node in BOTH:
-            pair.thaw(node)
+    with contextlib.ExitStack() as stack:
+        with pair.frozen(*BOTH):
+            stack.enter_context(a_paired_copy(pair))
         with pair.load():
             wait_for(lambda: pair.witness(0)["id"] != old_id, "the original has a new witness", DEADLINE, 0.5)
             pair.take_over()

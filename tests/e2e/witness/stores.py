@@ -3,6 +3,7 @@
 Needs root, iproute2, micromamba, npm and openssl. Logs are left in target/witness.
 """
 
+import contextlib
 import socket
 import subprocess
 import urllib.request
@@ -52,7 +53,7 @@ def publish(url: str) -> str:
     listener = socket.create_server((address(CLIENTS), 0))
 
     def relay(caller: socket.socket) -> None:
-        with caller, socket.create_connection(("127.0.0.1", port)) as server:
+        with caller, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
             responses = background(forward, server, caller, Link())
             forward(caller, server, Link())
             responses.join()
