@@ -370,6 +370,8 @@ pub enum Command {
     #[command(subcommand)]
     Member(cluster::Member),
     /// Let two nodes use their backup destination as a third voter.
+    ///
+    /// `mmapctl cluster` and `mmapctl health` show its state.
     #[command(subcommand)]
     Witness(witness::Witness),
     /// Show the leader, or transfer leadership.

@@ -35,7 +35,7 @@ impl Witness {
                 if common.output == Output::Json {
                     return show::json(&members);
                 }
-                let is_pair = members.members.iter().filter(|it| it.voter).count() == 2;
+                let is_pair = matches!(&members.members[..], [a, b] if a.voter && b.voter);
                 let risk = if is_pair { "; the cluster stops if either node fails" } else { "" };
                 show::line(&format!("the witness is disabled{risk}"))
             }

@@ -269,7 +269,8 @@ impl Raft {
             Some(Standing::Pairing) => Err(ChangeRefusal::NotReady),
             Some(Standing::Solo) => impossible(
                 "the leader serves without the other voter, and needs the witness for that; start \
-                 that node, or demote it first",
+                 that node, or demote it first (`mmapctl member demote ID`), and accept that \
+                 each write has only one copy",
             ),
         }
     }

@@ -77,7 +77,7 @@ pub(crate) async fn check_witness(
     let own = context.handle.id();
     let here = |why: String| format!("node {own}: {why}");
     let probe = open_enabled(context, settings).await.map_err(here)?;
-    let first = run(&probe, Probe::begin).await.map_err(here)?;
+    let first = run(&probe, Probe::begin_in_archive).await.map_err(here)?;
     let request = BackupProbe { settings: settings.clone(), node: own, object: first.clone() };
     let tested = async {
         ask(context, partner, PROBE_PATH, &request).await?;

@@ -338,8 +338,8 @@ fn check_witness_stays(
     };
     match ["backup.url", "backup.endpoint"].into_iter().find(is_moved) {
         Some(name) => Err(ApiError::Unprocessable(format!(
-            "{name} cannot change while the witness is stored there; run `mmapctl witness disable` \
-             first, and enable it again afterwards"
+            "backups cannot be moved or disabled while they hold the witness, and this would change \
+             {name}; run `mmapctl witness disable` first"
         ))),
         None => Ok(()),
     }

@@ -135,6 +135,13 @@ pub async fn transfer_leadership(
                     Err(error) => return Err(error),
                 }
             }
+            // A solo leader keeps leading, so a retry would not help.
+            Err(HandoverError::Refused(TransferError::AllUnreachable))
+                if handle.status().witness.is_some() =>
+            {
+                let why = "the other node is unreachable, and the witness cannot lead";
+                return Err(ApiError::Unprocessable(why.into()));
+            }
             Err(error) => return Err(error.into()),
         }
     };

@@ -14,7 +14,7 @@ use super::reads::ReadOptions;
 use super::{audit, backup_probe, cluster, cluster_settings, health, members};
 use api::answers::{ClusterBody, Member};
 use replica::node::{Consistency, MemberChange, NodeId, random_u64};
-use settings::cluster::decode;
+use settings::cluster::{Stored, decode};
 use state::Table;
 use state::rules::WITNESS;
 
@@ -30,7 +30,7 @@ pub struct Enabled {
     pub is_tolerant: bool,
 }
 
-/// Adds a witness, unless there is one, and waits until the cluster tolerates a failure.
+/// Tests the destination, adds a witness unless there is one, and waits until the cluster tolerates a failure.
 pub async fn enable(mut operation: Operation<'_>) -> Result<Enabled, ApiError> {
     let context = operation.context;
     audit::describe(context, "enable", || "witness".into());
@@ -54,11 +54,18 @@ pub async fn enable(mut operation: Operation<'_>) -> Result<Enabled, ApiError> {
 
 async fn becomes_tolerant(context: &RequestContext) -> bool {
     let tolerant = async {
-        while health::report(context).await.tolerates != Some(1) {
+        loop {
+            let health = health::report(context).await;
+            if health.tolerates == Some(1) {
+                return true;
+            }
+            if health.members.iter().filter(|it| it.voter && it.responds).count() < 2 {
+                return false;
+            }
             sleep(POLL).await;
         }
     };
-    timeout(TOLERANCE_TIMEOUT, tolerant).await.is_ok()
+    timeout(TOLERANCE_TIMEOUT, tolerant).await.unwrap_or(false)
 }
 
 /// The leader's part.
@@ -68,14 +75,14 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
     let stored =
         decode(&operation.reader().view(context, options).await?.catalog(Table::Settings)?.rows);
-    if handle.status().witness.is_some() {
-        return Ok(());
+    let local = cluster::local(context);
+    if local.witness.is_some() {
+        return test_again(context, &local, &stored).await;
     }
     let rejected = |why| ApiError::Unprocessable(format!("the witness was not enabled: {why}"));
     if context.config.cluster.automatic {
         return Err(rejected(backup_probe::AUTOMATIC.into()));
     }
-    let local = cluster::local(context);
     let partner = choose_partner(&local).map_err(rejected)?;
     let url = working_destination(context, operation.time_left()).await.map_err(rejected)?;
     // Otherwise each node's own file could lead it to another place.
@@ -91,6 +98,19 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
         handle.change_members(change, operation.author(), operation.time_left()).await?;
     }
     Ok(())
+}
+
+/// Nodes test their right to write only hourly, so an operator needs a way to do it now.
+async fn test_again(
+    context: &RequestContext,
+    cluster: &ClusterBody,
+    stored: &Stored,
+) -> Result<(), ApiError> {
+    let is_partner = |it: &&Member| it.voter && it.id != cluster.node && it.answers == Some(true);
+    let Some(partner) = cluster.members.iter().find(is_partner) else { return Ok(()) };
+    backup_probe::check_witness(context, stored, partner.id).await.map_err(|why| {
+        ApiError::Unprocessable(format!("the witness stays enabled, but failed its test: {why}"))
+    })
 }
 
 /// The node that will vote beside the leader, or why there is none. `cluster` is the leader's view.
@@ -110,7 +130,7 @@ fn choose_partner(cluster: &ClusterBody) -> Result<&Member, String> {
         }
         (several, _) => {
             let count = several.len() + 1;
-            return Err(format!("it is for two voting nodes, and {count} need none"));
+            return Err(format!("it is for two voting nodes, and this cluster has {count}"));
         }
     };
     if partner.answers != Some(true) {
@@ -181,8 +201,8 @@ mod tests {
             (WITNESS.0 - 1, vec![json!({})], "needs feature version 12"),
             (WITNESS.0, vec![], "let a second one join"),
             (WITNESS.0, vec![learner(None)], "mmapctl member promote 2"),
-            (WITNESS.0, vec![json!({}), json!({})], "3 need none"),
-            (WITNESS.0, vec![json!({}), learner(Some("log"))], "3 need none"),
+            (WITNESS.0, vec![json!({}), json!({})], "this cluster has 3"),
+            (WITNESS.0, vec![json!({}), learner(Some("log"))], "this cluster has 3"),
             (WITNESS.0, vec![json!({"answers": false})], "node 2 is unreachable"),
             (WITNESS.0, vec![learner(Some("log"))], "node 2 is still catching up"),
         ] {

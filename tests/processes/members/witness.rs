@@ -69,6 +69,11 @@ fn either_node_serves_alone_and_pairs_again() {
         until_printed(survivor, &["cluster"], true, "the leader serves alone");
         until_printed(survivor, &["health"], false, "unhealthy: tolerates no voter failure");
         until_printed(survivor, &["witness", "disable"], false, "demote it first");
+        // A new leader counts each member as heard at first.
+        wait("silence", || {
+            (cluster_of(survivor)["members"][victim]["answers"] == false).then_some(())
+        });
+        until_printed(survivor, &["leader", "--transfer"], false, "the witness cannot lead");
         cluster.start_all();
         assert_has(&cluster.nodes[victim], &keys);
     }
@@ -87,6 +92,8 @@ fn either_node_serves_alone_and_pairs_again() {
 
     // Two nodes need no witness to remove it.
     fs::rename(&archive, dir.path().join("unmounted")).unwrap();
+    until_printed(node, &["witness", "enable"], false, "stays enabled, but failed its test");
+    assert!(!archive.exists());
     until_printed(node, &["witness", "disable"], true, "stops if either node fails");
     assert_eq!(cluster_of(node)["witness"], Json::Null);
 }

@@ -78,6 +78,12 @@ impl Probe {
     /// Creates the directory and writes the first object. Returns its name.
     pub fn begin(&self) -> Result<String, Fault> {
         self.bucket.create()?;
+        self.begin_in_archive()
+    }
+
+    /// Like [`Self::begin`], but a missing directory is an error. In an empty mount point, a new one would
+    /// look like an archive that has lost its witness.
+    pub fn begin_in_archive(&self) -> Result<String, Fault> {
         self.write().inspect_err(|_| self.bucket.remove_empty(DIRECTORY))
     }
 

@@ -10,6 +10,9 @@ use crate::encryption::Recipients;
 use archive_engine::{Fault, layout};
 use engine::witness::{DIRECTORY, Name, Segment, Store};
 
+/// A service responds to a bulk delete only when it is done, and the witness's timeout is short.
+const DELETE_BATCH: usize = 32;
+
 /// The witness has its own threads, so that hung backups cannot occupy them.
 pub(crate) fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -53,7 +56,10 @@ impl Store for WitnessStore {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), String> {
-        self.bucket.remove(names).await.map_err(|why| why.to_string())
+        for batch in names.chunks(DELETE_BATCH) {
+            self.bucket.remove(batch).await.map_err(|why| why.to_string())?;
+        }
+        Ok(())
     }
 
     fn seal(&self, frames: &[u8]) -> Result<Segment, String> {

@@ -18,13 +18,13 @@ use service::{RequestContext, members};
 /// working backups and two running nodes, and the destination must be on neither machine. Both nodes
 /// test it first, which does not count against the timeout. Then the leader stores `backup.url`,
 /// promotes a second member that waits for a third, and adds the witness. Any node accepts the
-/// request, and repeating it has no effect.
+/// request. Repeating it only tests the destination again.
 #[utoipa::path(
     put, path = "/v1/cluster/witness", operation_id = "enableWitness", tag = "cluster",
     params(Waiting),
     responses(
         (status = 200, body = ClusterBody, description = "the cluster tolerates a failure"),
-        (status = 202, body = ClusterBody, description = "the witness is enabled, but after 20 s the cluster tolerated no failure; `/v1/cluster/health` says why"),
+        (status = 202, body = ClusterBody, description = "the witness is enabled, but a node is down, or after 20 s the cluster tolerated no failure; `/v1/cluster/health` says why"),
         (status = 409, description = "`conflict`: another change is in progress"),
         (status = 422, description = "`unprocessable`: the nodes, the backups or the destination are not suitable"),
     ),

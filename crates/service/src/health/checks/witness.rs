@@ -3,9 +3,9 @@
 //! The witness is no ordinary voter. It votes only for a node that its newest record names, so a node
 //! that reaches it may still be unable to lead.
 
-use super::Facts;
 use super::findings::{Findings, cause};
-use api::answers::WitnessState;
+use super::{Facts, Report};
+use api::answers::{Member, WitnessState};
 use api::findings::{self, Alarm, Kind};
 use api::health::Severity::{Advice, Failure};
 use api::health::{WitnessEvidence, WitnessVote};
@@ -30,10 +30,14 @@ fn solo_leader(facts: &Facts) -> Option<u64> {
     if state == WitnessState::Solo { facts.leader_id() } else { None }
 }
 
-/// Whether the witness stores a solo leader's writes, or would vote for a responding node.
+/// Whether the witness stores a solo leader's writes, or would vote for a node that can lead.
 pub(super) fn takes_part(facts: &Facts) -> bool {
     evidence(facts).any(|(id, it)| {
-        it.failure.is_none() && (it.vote == WitnessVote::Granted || solo_leader(facts) == Some(id))
+        if solo_leader(facts) == Some(id) {
+            it.failure.is_none()
+        } else {
+            it.is_ready && it.vote == WitnessVote::Granted
+        }
     })
 }
 
@@ -51,19 +55,19 @@ pub(super) fn check_outage(facts: &Facts, found: &mut Findings) -> bool {
     if facts.is_raised(Alarm::FilesDisplaced) || facts.outage_hint.is_some() || takes_part(facts) {
         return false;
     }
-    let voters = facts.cluster().members.iter().filter(|it| it.voter);
-    let absent = voters.map(|it| it.id).find(|id| !facts.reports.contains_key(id));
-    let (kind, observed) = match (&Vec::from_iter(evidence(facts))[..], absent) {
+    let voters = facts.cluster().members.iter().filter(|it| it.voter).map(|it| it.id);
+    let absent = voters.clone().find(|id| !facts.reports.contains_key(id));
+    let present = Vec::from_iter(evidence(facts));
+    let (kind, observed) = match (&present[..], absent) {
         ([(id, evidence)], Some(absent)) => {
-            (findings::NO_QUORUM, explain_absence(*id, evidence, absent, solo_leader(facts)))
+            (findings::NO_QUORUM, explain_absence(*id, evidence, absent))
         }
-        ([(id, evidence)], None)
-            if facts.cluster().members.iter().filter(|it| it.voter).count() == 1 =>
-        {
+        ([(id, evidence)], None) if voters.count() == 1 => {
             (findings::NO_QUORUM, explain_only_voter(*id, evidence))
         }
-        ([(_, first), (_, second)], _)
-            if facts.leader().is_none() && [first, second].into_iter().all(lacks_writes) =>
+        ([_, _], _)
+            if facts.leader().is_none()
+                && present.iter().all(|(id, it)| lacks_entries(&facts.reports[id], it)) =>
         {
             let observed = format!(
                 "Neither node has all the entries that the witness has recorded, because disks were \
@@ -78,18 +82,33 @@ pub(super) fn check_outage(facts: &Facts, found: &mut Findings) -> bool {
     true
 }
 
-fn lacks_writes(evidence: &&WitnessEvidence) -> bool {
+fn lacks_entries(report: &Report, evidence: &WitnessEvidence) -> bool {
     matches!(evidence.vote, WitnessVote::LogBehind | WitnessVote::OtherNode)
+        || report.raises(Alarm::LogDamaged)
+        || report.raises(Alarm::LogLost)
 }
 
-fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64, solo: Option<u64>) -> String {
-    if solo == Some(id) {
+/// Whether the node may serve again as soon as the witness responds.
+fn waits_for_witness(evidence: &WitnessEvidence) -> bool {
+    match evidence.vote {
+        WitnessVote::Granted => evidence.failure.is_some(),
+        WitnessVote::NoRecord => evidence.failure.is_some() || evidence.loss.is_none(),
+        WitnessVote::OtherNode
+        | WitnessVote::Restarted
+        | WitnessVote::LogBehind
+        | WitnessVote::Revoked => false,
+    }
+}
+
+fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64) -> String {
+    if waits_for_witness(evidence) {
         return format!(
             "Node {id} reaches neither node {absent} nor the witness, so no write succeeds. Repair \
              either of them."
         );
     }
     let why = match evidence.vote {
+        WitnessVote::Granted => "it is not fit to lead".into(),
         WitnessVote::OtherNode => format!(
             "node {absent} has served alone, and may still do so if only the link is down. No other \
              node can lead until it has caught up with that one"
@@ -99,10 +118,7 @@ fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64, solo: Optio
         }
         WitnessVote::LogBehind => "its log lacks entries that the witness has recorded".into(),
         WitnessVote::Revoked => "a recovery has begun to replace this cluster".into(),
-        WitnessVote::NoRecord if evidence.loss.is_some() => "the witness is lost".into(),
-        WitnessVote::NoRecord | WitnessVote::Granted => {
-            "it has no response from the witness".into()
-        }
+        WitnessVote::NoRecord => "the witness is lost".into(),
     };
     format!(
         "Node {id} does not reach node {absent}, and cannot serve alone: {why}. Bring node {absent} \
@@ -111,13 +127,14 @@ fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64, solo: Optio
 }
 
 fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
-    if evidence.failure.is_some()
-        || (evidence.vote == WitnessVote::NoRecord && evidence.loss.is_none())
-    {
+    if waits_for_witness(evidence) {
         return format!(
             "Node {id} is the only voting node, and has no response from the witness, so no write \
              succeeds. Repair the backup destination."
         );
+    }
+    if evidence.vote == WitnessVote::Granted {
+        return format!("Node {id} is the only voting node, and is not fit to lead.");
     }
     format!(
         "Node {id} is the only voting node, and the witness cannot prove that its disk is current. \
@@ -127,29 +144,41 @@ fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
 
 /// Explains why a serving pair tolerates no failure, unless another finding does.
 pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
-    let advise = |kind| Kind { section: SECTION, remedy: None, ..kind };
+    let advice = |kind| Kind { section: SECTION, remedy: None, ..kind };
+    let has_reported = |it: &Member| facts.observed().any(|(id, _)| id == it.id);
     if let Some(leader) = solo_leader(facts) {
-        if !takes_part(facts) {
-            return;
+        if takes_part(facts) {
+            let (remedy, command) = way_out_of_solo(facts, leader);
+            let observed = format!(
+                "Node {leader} serves alone, and each write waits for the witness. The cluster stops \
+                 if either fails. {remedy}"
+            );
+            found.add(Advice, advice(findings::SINGLE_VOTER), None, observed).command = command;
         }
-        let partner = facts.cluster().members.iter().find(|it| it.voter && it.id != leader);
-        let remedy = match partner {
-            Some(it) => format!("It pairs again once node {} has caught up, and keeps up.", it.id),
-            None => "Let a second node join, or promote a learner.".into(),
-        };
-        let observed = format!(
-            "Node {leader} serves alone, and each write waits for the witness. The cluster stops if \
-             either fails. {remedy}"
-        );
-        found.add(Advice, advise(findings::SINGLE_VOTER), None, observed);
     } else if facts.leader().is_some()
+        && facts.cluster().members.iter().filter(|it| it.voter).all(has_reported)
         && !backs_both(facts)
         && !facts.is_raised(Alarm::WitnessFailing)
     {
         let observed = "The witness cannot vote for both nodes yet, so the cluster may stop if one \
                         fails. That is normal for a few seconds after a restart or an election.";
-        found.add(Advice, advise(findings::TWO_VOTERS), None, observed);
+        found.add(Advice, advice(findings::TWO_VOTERS), None, observed);
     }
+}
+
+/// The remedy, and its command.
+fn way_out_of_solo(facts: &Facts, leader: u64) -> (String, Option<String>) {
+    let others = facts.cluster().members.iter().filter(|it| it.id != leader);
+    let learner = others.clone().find(|it| !it.voter && facts.reports.contains_key(&it.id));
+    let Some(Member { id: partner, .. }) = others.clone().find(|it| it.voter) else {
+        let command = learner.map(|it| format!("mmapctl member promote {}", it.id));
+        return ("It needs a second voting node.".into(), command);
+    };
+    let mut remedy = format!("It pairs again once node {partner} has caught up, and keeps up.");
+    if let Some(Member { id, waits_for: Some(_), .. }) = learner {
+        remedy += &format!(" If that node is lost, remove it, and node {id} takes its place.");
+    }
+    (remedy, None)
 }
 
 /// The cause and the remedy of the alarm that node `id` raises.

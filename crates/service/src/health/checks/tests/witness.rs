@@ -84,6 +84,11 @@ fn a_solo_leader_has_a_quorum_while_it_reaches_the_witness() {
     let health = expect(&["failure member-unreachable@1", "advice single-voter"], Facts::solo);
     assert_eq!(health.tolerates, Some(0));
 
+    expect(&["advice single-voter: mmapctl member promote 2"], |it| {
+        it.pair().state = Some(WitnessState::Solo);
+        it.local.members[1].voter = false;
+    });
+
     let lost = after(|it| {
         it.solo();
         it.raise(2, "witness-failing");
@@ -111,7 +116,6 @@ fn a_node_that_cannot_take_over_says_why() {
         (WitnessVote::Restarted, "it has restarted"),
         (WitnessVote::LogBehind, "its log lacks entries"),
         (WitnessVote::Revoked, "a recovery has begun"),
-        (WitnessVote::NoRecord, "no response from the witness"),
     ] {
         let health = expect(
             &["failure no-quorum", "failure member-unreachable@1", "unknown not-checked"],
@@ -121,6 +125,29 @@ fn a_node_that_cannot_take_over_says_why() {
         assert_says(&health, why);
         assert_says(&health, "stop node 2 and run `mmapd recover`");
     }
+}
+
+#[test]
+fn a_node_that_waits_for_the_witness_needs_no_recovery() {
+    for vote in [WitnessVote::Granted, WitnessVote::NoRecord] {
+        let health = after(|it| {
+            it.orphan(vote);
+            it.fail(2);
+        });
+        assert_says(&health, "Repair either of them");
+    }
+}
+
+#[test]
+fn a_solo_node_with_a_corrupt_log_needs_a_recovery() {
+    let health = after(|it| {
+        it.pair().state = None;
+        it.report(1).status.role = Role::Follower;
+        it.raise(1, "log-damaged");
+        it.witness(1).is_ready = false;
+        it.witness(2).vote = WitnessVote::OtherNode;
+    });
+    assert_says(&health, "Stop both nodes");
 }
 
 #[test]
