@@ -371,7 +371,7 @@ pub enum Command {
     Member(cluster::Member),
     /// Let two nodes use their backup destination as a third voter.
     ///
-    /// `mmapctl cluster` and `mmapctl health` show its state.
+    /// The commands cluster and health show its state.
     #[command(subcommand)]
     Witness(witness::Witness),
     /// Show the leader, or transfer leadership.
