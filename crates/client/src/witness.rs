@@ -11,7 +11,7 @@ use super::transport::Client;
 
 const PATH: &str = "/v1/cluster/witness";
 /// How long the nodes may take to test the destination, and to begin using it.
-const PREPARATION: Duration = Duration::from_secs(90);
+const PREPARATION: Duration = Duration::from_secs(130);
 
 impl Client {
     /// Makes the backup destination the third voter of two nodes. Returns the members, and whether the

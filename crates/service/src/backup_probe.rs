@@ -18,11 +18,13 @@ use settings::cluster::Stored;
 
 /// How long each node has for its test.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a race, which has a hundred requests. Each of them has a short timeout of its own.
+const RACE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Added for a request to another node, so that its own explanation arrives first.
 const RELAY_MARGIN: Duration = Duration::from_secs(2);
 
 /// The longest time that [`check_witness`] takes.
-pub(crate) const WITNESS_TIMEOUT: Duration = TIMEOUT.saturating_mul(7);
+pub(crate) const WITNESS_TIMEOUT: Duration = TIMEOUT.saturating_mul(7).saturating_add(RACE_TIMEOUT);
 /// Why a node with automatic membership takes no witness.
 pub(crate) const AUTOMATIC: &str =
     "cluster.automatic replaces members by its own rules, which ignore a witness; use three nodes";
@@ -81,7 +83,8 @@ pub(crate) async fn check_witness(
     let request = BackupProbe { settings: settings.clone(), node: own, object: first.clone() };
     let tested = async {
         ask(context, partner, PROBE_PATH, &request).await?;
-        let race = Arc::new(probe.race(&first).map_err(|why| here(why.to_string()))?);
+        let object = first.clone();
+        let race = Arc::new(run(&probe, move |probe| probe.race(&object)).await.map_err(here)?);
         let result = run_race(context, &race, partner, &request).await;
         let ended = run(&race, |race| {
             race.end();
@@ -102,7 +105,7 @@ async fn run_race(
     request: &BackupProbe,
 ) -> Result<(), String> {
     let (own, other) =
-        tokio::join!(run(race, |race| Ok(race.run())), ask(context, partner, RACE_PATH, request));
+        tokio::join!(create_objects(Arc::clone(race)), ask(context, partner, RACE_PATH, request));
     let (own, other) = (own?, other?);
     let other = serde_json::from_slice(&other).map_err(|why| format!("node {partner}: {why}"))?;
     run(race, move |race| race.check(&own, &other)).await
@@ -125,7 +128,8 @@ async fn ask(
     request: &BackupProbe,
 ) -> Result<Bytes, String> {
     let body = serde_json::to_vec(request).expect("plain data").into();
-    let response = context.handle.relay(NodeId(id), "POST", path, body, TIMEOUT + RELAY_MARGIN);
+    let timeout = if path == RACE_PATH { RACE_TIMEOUT } else { TIMEOUT } + RELAY_MARGIN;
+    let response = context.handle.relay(NodeId(id), "POST", path, body, timeout);
     let response = response.await.map_err(|_| format!("node {id} is unreachable"))?;
     if matches!(response.status, 200 | 204) {
         return Ok(response.body);
@@ -155,9 +159,14 @@ pub async fn join_race(
             return Err(AUTOMATIC.to_owned());
         }
         let probe = open_enabled(context, &request.settings).await?;
-        run(&probe, move |probe| Ok(probe.race(&request.object)?.run())).await
+        let race = run(&probe, move |probe| probe.race(&request.object)).await?;
+        create_objects(Arc::new(race)).await
     };
     joined.await.map_err(ApiError::Unprocessable)
+}
+
+async fn create_objects(race: Arc<Race>) -> Result<RaceResult, String> {
+    blocking(RACE_TIMEOUT, move || Ok(race.run())).await
 }
 
 async fn open_enabled(context: &RequestContext, settings: &Stored) -> Result<Arc<Probe>, String> {
@@ -167,7 +176,7 @@ async fn open_enabled(context: &RequestContext, settings: &Stored) -> Result<Arc
 async fn open(context: &RequestContext, settings: &Stored) -> Result<Option<Arc<Probe>>, String> {
     let backup_threads = context.backup_threads.clone();
     let settings = settings.clone();
-    Ok(blocking(move || backup_threads.probe(&settings)).await?.map(Arc::new))
+    Ok(blocking(TIMEOUT, move || backup_threads.probe(&settings)).await?.map(Arc::new))
 }
 
 async fn run<P: Send + Sync + 'static, T: Send + 'static>(
@@ -175,13 +184,14 @@ async fn run<P: Send + Sync + 'static, T: Send + 'static>(
     step: impl FnOnce(&P) -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, String> {
     let probe = Arc::clone(probe);
-    blocking(move || step(&probe)).await
+    blocking(TIMEOUT, move || step(&probe)).await
 }
 
 async fn blocking<T: Send + 'static>(
+    timeout: Duration,
     step: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, String> {
-    let done = tokio::time::timeout(TIMEOUT, tasks::spawn_blocking(step)).await;
-    let done = done.map_err(|_| format!("the destination did not respond in {TIMEOUT:?}"))?;
+    let done = tokio::time::timeout(timeout, tasks::spawn_blocking(step)).await;
+    let done = done.map_err(|_| format!("the destination did not respond in {timeout:?}"))?;
     done.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
