@@ -1,10 +1,12 @@
-//! The reader of archives: names, manifests and log segments. A full backup's
+//! The reader of archives: names, manifests, log segments and a witness's records. A full backup's
 //! chunks are covered by `backup` and `snapshot`, and the commands in a segment by `command`.
 
 use archive::layout::{Claim, Manifest, Note, Segment};
 use bytes::Bytes;
+use engine::witness::{self, Holder, Last, Name, Record};
 use raft::types::{EntryKind, Index, LogId, Term};
 use store::log::frame;
+use xxhash_rust::xxh3::xxh3_64;
 
 const HASH: &str = "00000000000000000000000000000000";
 
@@ -29,6 +31,23 @@ pub fn run(data: &[u8]) {
     {
         assert!(entries.iter().map(|entry| entry.id.index.0).eq(segment.first..=segment.last));
     }
+    if let Some(name) = Name::parse(&name) {
+        let object = [&content[..], &xxh3_64(&content).to_le_bytes()].concat().into();
+        if let Ok((record, segment)) = Record::decode(name, &object) {
+            assert_eq!(Record::decode(name, &record.encode(name, &segment)), Ok((record, segment)));
+        }
+    }
+}
+
+/// A record without its checksum, which [`run`] adds.
+fn record_seed() -> Vec<u8> {
+    let name = Name { id: 1, number: 2 };
+    let last = Last { id: LogId { term: Term(1), index: Index(3) }, chain: 0 };
+    let entries = Some((Index(1), Index(3)));
+    let record = Record { term: Term(1), last, holder: Holder::Nobody, entries };
+    let segment = witness::Segment { name: "log/1".into(), content: Bytes::from_static(b"frames") };
+    let object = record.encode(name, &segment);
+    [format!("{name}\n").as_bytes(), &object[..object.len() - size_of::<u64>()]].concat()
 }
 
 /// One of each kind, with real and with blind checksums.
@@ -45,6 +64,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let inputs = [
         [format!("log/1-3-0-0-{HASH}\n").into_bytes(), frames].concat(),
         format!("full/3-{HASH}.json\n{manifest}").into_bytes(),
+        record_seed(),
     ];
     inputs.iter().flat_map(|input| [0, 1].map(|mode| [&[mode], &input[..]].concat())).collect()
 }
