@@ -29,7 +29,7 @@ use tokio::runtime::Runtime;
 /// A time that never passes during a test.
 const HOUR: Duration = Duration::from_hours(1);
 
-pub(crate) fn runtime() -> Runtime {
+fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(2).enable_all().build().expect("a runtime")
 }

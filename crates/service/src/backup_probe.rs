@@ -28,8 +28,15 @@ pub(crate) const WITNESS_TIMEOUT: Duration = TIMEOUT.saturating_mul(7).saturatin
 /// Why a node with automatic membership takes no witness.
 pub(crate) const AUTOMATIC: &str =
     "cluster.automatic replaces members by its own rules, which ignore a witness; use three nodes";
-const PROBE_PATH: &str = "/v1/raft/backup-probe";
-const RACE_PATH: &str = "/v1/raft/witness-probe";
+
+/// A test that this node asks another one to run.
+struct PeerTest {
+    path: &'static str,
+    timeout: Duration,
+}
+
+const PROBE: PeerTest = PeerTest { path: "/v1/raft/backup-probe", timeout: TIMEOUT };
+const RACE: PeerTest = PeerTest { path: "/v1/raft/witness-probe", timeout: RACE_TIMEOUT };
 
 /// Rejects the settings `next` unless they are valid, and all voters can use a changed destination.
 pub(crate) async fn check_change(
@@ -82,7 +89,7 @@ pub(crate) async fn check_witness(
     let first = run(&probe, Probe::begin_in_archive).await.map_err(here)?;
     let request = BackupProbe { settings: settings.clone(), node: own, object: first.clone() };
     let tested = async {
-        ask(context, partner, PROBE_PATH, &request).await?;
+        ask(context, partner, PROBE, &request).await?;
         let object = first.clone();
         let race = Arc::new(run(&probe, move |probe| probe.race(&object)).await.map_err(here)?);
         let result = run_race(context, &race, partner, &request).await;
@@ -105,7 +112,7 @@ async fn run_race(
     request: &BackupProbe,
 ) -> Result<(), String> {
     let (own, other) =
-        tokio::join!(create_objects(Arc::clone(race)), ask(context, partner, RACE_PATH, request));
+        tokio::join!(create_objects(Arc::clone(race)), ask(context, partner, RACE, request));
     let (own, other) = (own?, other?);
     let other = serde_json::from_slice(&other).map_err(|why| format!("node {partner}: {why}"))?;
     run(race, move |race| race.check(&own, &other)).await
@@ -115,7 +122,7 @@ async fn run_race(
 async fn ask_voters(context: &RequestContext, request: &BackupProbe) -> Result<(), String> {
     let status = context.handle.status();
     let others = status.members.iter().filter(|member| member.voter && !member.is_self);
-    let results = join_all(others.map(|member| ask(context, member.id, PROBE_PATH, request))).await;
+    let results = join_all(others.map(|member| ask(context, member.id, PROBE, request))).await;
     let problems: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
 }
@@ -124,12 +131,11 @@ async fn ask_voters(context: &RequestContext, request: &BackupProbe) -> Result<(
 async fn ask(
     context: &RequestContext,
     id: u64,
-    path: &str,
+    PeerTest { path, timeout }: PeerTest,
     request: &BackupProbe,
 ) -> Result<Bytes, String> {
     let body = serde_json::to_vec(request).expect("plain data").into();
-    let timeout = if path == RACE_PATH { RACE_TIMEOUT } else { TIMEOUT } + RELAY_MARGIN;
-    let response = context.handle.relay(NodeId(id), "POST", path, body, timeout);
+    let response = context.handle.relay(NodeId(id), "POST", path, body, timeout + RELAY_MARGIN);
     let response = response.await.map_err(|_| format!("node {id} is unreachable"))?;
     if matches!(response.status, 200 | 204) {
         return Ok(response.body);

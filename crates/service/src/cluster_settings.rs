@@ -321,7 +321,8 @@ fn plan(
     Ok(Plan { stored, next_backup })
 }
 
-/// The nodes apply a change at different times, and would then use different witnesses.
+/// Rejects a move of the archive while it holds a witness. The nodes would apply the change at different
+/// times, and use different stores meanwhile.
 fn check_witness_stays(
     context: &RequestContext,
     current: &Stored,

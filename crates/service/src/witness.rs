@@ -85,7 +85,7 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     }
     let partner = choose_partner(&local).map_err(rejected)?;
     let url = working_destination(context, operation.time_left()).await.map_err(rejected)?;
-    // Otherwise each node's own file could lead it to another place.
+    // Store the URL, because the nodes' config files may name different ones.
     let mut next = stored.clone();
     next.entry("backup.url".into()).or_insert(url);
     backup_probe::check_witness(context, &next, partner.id).await.map_err(rejected)?;
@@ -100,7 +100,7 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     Ok(())
 }
 
-/// Nodes test their right to write only hourly, so an operator needs a way to do it now.
+/// Nodes test their write access only hourly, so a repeated request tests it on demand.
 async fn test_again(
     context: &RequestContext,
     cluster: &ClusterBody,

@@ -12,8 +12,8 @@
 //! | its branch contradicts a survivor whose log ends in a later term | the same |
 //!
 //! The last row has an exception. Nodes that were rolled back elect each other in later terms, but commit
-//! nothing while they lack the witness's last entry. So such a survivor's uncommitted entries refute no
-//! branch that has committed any.
+//! nothing while they lack the witness's last entry. So if a survivor lacks that entry, its uncommitted
+//! entries do not outrank a branch with committed ones.
 //!
 //! Any other branch replaces a survivor's uncommitted entries where they differ. A branch after a gap
 //! stays too, so that the gap is reported.
@@ -45,7 +45,8 @@ pub(crate) struct Survivor<'a> {
 }
 
 impl Survivor<'_> {
-    /// An entry that its committed ones contradict does not count, because a copy has recorded it.
+    /// Only entries after its commit index count. If an earlier one differs, a copy of the cluster has
+    /// recorded it.
     fn lacks_witnessed_entry(self) -> bool {
         self.witnessed.is_some_and(|Last { id, chain }| {
             id.index > self.end.committed.index && (self.chain)(id.index) != Some(chain)

@@ -1,7 +1,7 @@
 //! What two nodes with a witness tolerate, and why they serve nothing.
 //!
-//! The witness is no ordinary voter. It votes only for a node that its newest record names, so a node
-//! that reaches it may still be unable to lead.
+//! The witness votes only for a node that its newest record names, so a node that reaches it may still
+//! be unable to lead.
 
 use super::findings::{Findings, cause};
 use super::{Facts, Report};
@@ -10,10 +10,13 @@ use api::findings::{self, Alarm, Kind};
 use api::health::Severity::{Advice, Failure};
 use api::health::{WitnessEvidence, WitnessVote};
 
-/// The runbook's section.
-const SECTION: &str = "mmapdwitnessfailing";
 const RECOVER: &str = "`mmapd recover`, which reads the witness's records too. An encrypted archive \
                        needs --identity";
+
+/// `kind` with the witness's runbook section, and without its general remedy.
+fn for_pair(kind: Kind<'static>) -> Kind<'static> {
+    Kind { section: Alarm::WitnessFailing.kind().section, remedy: None, ..kind }
+}
 
 /// What the responding voters know about the cluster's current witness.
 fn evidence(facts: &Facts) -> impl Iterator<Item = (u64, &WitnessEvidence)> {
@@ -41,8 +44,8 @@ pub(super) fn takes_part(facts: &Facts) -> bool {
     })
 }
 
-/// Whether the witness would vote for either node. The leader knows the newest record best. The
-/// follower has found one at all, so it reaches the same store.
+/// Whether the witness would vote for either node. The follower's view of the newest record may be
+/// outdated, so it only has to have read one, which shows that it reaches the same store.
 pub(super) fn backs_both(facts: &Facts) -> bool {
     let ready = evidence(facts).filter(|(_, it)| it.is_ready && it.vote != WitnessVote::NoRecord);
     ready.count() == 2
@@ -78,7 +81,7 @@ pub(super) fn check_outage(facts: &Facts, found: &mut Findings) -> bool {
         }
         _ => return false,
     };
-    found.add(Failure, Kind { section: SECTION, remedy: None, ..kind }, None, observed);
+    found.add(Failure, for_pair(kind), None, observed);
     true
 }
 
@@ -144,7 +147,6 @@ fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
 
 /// Explains why a serving pair tolerates no failure, unless another finding does.
 pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
-    let advice = |kind| Kind { section: SECTION, remedy: None, ..kind };
     let has_reported = |it: &Member| facts.observed().any(|(id, _)| id == it.id);
     if let Some(leader) = solo_leader(facts) {
         if takes_part(facts) {
@@ -153,7 +155,7 @@ pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
                 "Node {leader} serves alone, and each write waits for the witness. The cluster stops \
                  if either fails. {remedy}"
             );
-            found.add(Advice, advice(findings::SINGLE_VOTER), None, observed).command = command;
+            found.add(Advice, for_pair(findings::SINGLE_VOTER), None, observed).command = command;
         }
     } else if facts.leader().is_some()
         && facts.cluster().members.iter().filter(|it| it.voter).all(has_reported)
@@ -162,7 +164,7 @@ pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
     {
         let observed = "The witness cannot vote for both nodes yet, so the cluster may stop if one \
                         fails. That is normal for a few seconds after a restart or an election.";
-        found.add(Advice, advice(findings::TWO_VOTERS), None, observed);
+        found.add(Advice, for_pair(findings::TWO_VOTERS), None, observed);
     }
 }
 
