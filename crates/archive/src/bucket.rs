@@ -17,6 +17,8 @@ use archive_engine::{Fault, layout};
 use engine::witness;
 use raft::types::ClusterId;
 
+const DELETE_BATCH: usize = 32;
+
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
 pub(crate) fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -204,8 +206,7 @@ impl Bucket {
         runtime().block_on(self.remove(names))
     }
 
-    /// Like [`Self::delete`].
-    pub(crate) async fn remove(&self, names: &[String]) -> Result<(), Fault> {
+    async fn remove(&self, names: &[String]) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(directory) => directory.delete(names).await,
             Store::Cloud(prefix) => prefix.delete(names).await,
@@ -227,10 +228,31 @@ impl Bucket {
 
     /// Stores an object atomically, and fails if it exists.
     pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
-        match &self.store {
-            Store::Directory(directory) => directory.put_new(name, content).await,
-            Store::Cloud(prefix) => prefix.put_new(name, content).await,
+        if self.try_put_new(name, content).await? {
+            return Ok(());
         }
+        Err(Fault::Denied(format!("cannot create {}/{name}: it exists", self.url)))
+    }
+
+    /// Creates an empty object unless it exists. Even then, it needs the permission to create objects.
+    pub(crate) async fn touch(&self, name: &str) -> Result<(), Fault> {
+        self.try_put_new(name, &Bytes::new()).await.map(drop)
+    }
+
+    async fn try_put_new(&self, name: &str, content: &Bytes) -> Result<bool, Fault> {
+        match &self.store {
+            Store::Directory(directory) => directory.try_put_new(name, content).await,
+            Store::Cloud(prefix) => prefix.try_put_new(name, content).await,
+        }
+    }
+
+    /// Deletes the objects that exist. A service responds to a bulk delete only when it is done, so
+    /// the short timeout needs small batches.
+    pub(crate) async fn delete_in_batches(&self, names: &[String]) -> Result<(), Fault> {
+        for batch in names.chunks(DELETE_BATCH) {
+            self.remove(batch).await?;
+        }
+        Ok(())
     }
 
     /// Reads an object, which is durable afterwards.

@@ -86,20 +86,23 @@ impl Directory {
         .await
     }
 
-    /// Fails if the object exists. It may use the space that [`Self::put`] keeps free.
-    pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
+    /// Returns `false` if the object exists. It may use the space that [`Self::put`] keeps free.
+    pub(crate) async fn try_put_new(&self, name: &str, content: &Bytes) -> Result<bool, Fault> {
         self.store(name, content, |root, name, content, progress| {
-            write(root, name, content, progress)?.publish_exclusively()
+            match write(root, name, content, progress)?.publish_exclusively() {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+                published => published.map(|()| true),
+            }
         })
         .await
     }
 
-    async fn store(
+    async fn store<T: Send + 'static>(
         &self,
         name: &str,
         content: &Bytes,
-        work: fn(&Path, &str, &[u8], &Progress) -> io::Result<()>,
-    ) -> Result<(), Fault> {
+        work: fn(&Path, &str, &[u8], &Progress) -> io::Result<T>,
+    ) -> Result<T, Fault> {
         let patience = self.stall + time_to_drain(content.len().min(SYNC_BYTES));
         let name = name.to_owned();
         let content = content.clone();

@@ -262,11 +262,17 @@ impl Raft {
         self.tick_stall(out);
     }
 
-    /// Whether the leader has heard from node `id` within the last election timeout.
+    /// Whether the leader has heard from node `id` within the last election timeout. A new leader
+    /// assumes so at first, except of a partner that it has taken over from.
     #[must_use]
     pub fn is_heard(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_recent = |pr: &Progress| pr.silent_ticks < self.config.election_ticks;
+        let is_absent_partner = |pr: &Progress| {
+            let is_solo = matches!(leader.reliance, Reliance::Solo { .. });
+            is_solo && !pr.has_responded && self.partner() == Some(id)
+        };
+        let is_recent =
+            |pr: &Progress| pr.silent_ticks < self.config.election_ticks && !is_absent_partner(pr);
         id == self.config.id || leader.progress.get(&id).is_some_and(is_recent)
     }
 

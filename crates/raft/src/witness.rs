@@ -99,6 +99,12 @@ impl Raft {
         leader.progress.get(&self.partner()?)
     }
 
+    /// Whether this node leads, and its partner responds.
+    #[must_use]
+    pub fn hears_partner(&self) -> bool {
+        self.partner().is_some_and(|partner| self.is_heard(partner))
+    }
+
     /// `None` unless this node leads a cluster with a witness.
     #[must_use]
     pub fn standing(&self) -> Option<Standing> {

@@ -100,7 +100,7 @@ async fn add(operation: &mut Operation<'_>, change: MemberChange) -> Result<(), 
     Ok(())
 }
 
-/// Nodes test their write access only hourly, so a repeated request tests it on demand.
+/// A repeated request tests the destination, which may have been upgraded or reconfigured.
 async fn test_again(
     context: &RequestContext,
     cluster: &ClusterBody,

@@ -69,10 +69,6 @@ fn either_node_serves_alone_and_pairs_again() {
         until_printed(survivor, &["cluster"], true, "the leader serves alone");
         until_printed(survivor, &["health"], false, "unhealthy: tolerates no voter failure");
         until_printed(survivor, &["witness", "disable"], false, "demote it first");
-        // A new leader counts each member as heard at first.
-        wait("silence", || {
-            (cluster_of(survivor)["members"][victim]["answers"] == false).then_some(())
-        });
         until_printed(survivor, &["leader", "--transfer"], false, "the witness cannot lead");
         cluster.start_all();
         assert_has(&cluster.nodes[victim], &keys);

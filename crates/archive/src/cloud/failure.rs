@@ -31,6 +31,13 @@ const UNAUTHENTICATED_CODES: [&str; 5] = [
     "InvalidToken",
     "TokenRefreshRequired",
 ];
+/// Azure's responses to the creation of a blob that exists. S3 and Google respond with 412.
+const EXISTS_CODES: [&str; 4] = [
+    "BlobAlreadyExists",
+    "BlobImmutableDueToLegalHold",
+    "BlobImmutableDueToPolicy",
+    "UnauthorizedBlobOverwrite",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -39,6 +46,8 @@ pub(super) enum Kind {
     /// Permanent, unless the credentials are replaced.
     Unauthenticated,
     Missing,
+    /// The object would have been created, but it exists.
+    Exists,
     ColdStorage,
 }
 
@@ -120,6 +129,8 @@ impl Failure {
         let kind = match (status.as_u16(), code.as_str()) {
             (_, "NoSuchKey" | "BlobNotFound") => Kind::Missing,
             (404, _) if body.is_empty() => Kind::Missing,
+            (412, _) => Kind::Exists,
+            (_, code) if EXISTS_CODES.contains(&code) => Kind::Exists,
             (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => Kind::ColdStorage,
             (408 | 429 | 500 | 502.., _) => Kind::Transient,
             (_, code) if TRANSIENT_CODES.contains(&code) => Kind::Transient,

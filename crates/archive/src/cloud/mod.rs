@@ -81,7 +81,7 @@ impl Prefix {
         let stored = self.connection.client()?.store.put(&self.path(name), steps(content)).await;
         let Err(error) = stored else { return Ok(()) };
         let fault = self.failed("write to", &error);
-        if classify(&error).0 != Kind::Permanent {
+        if !matches!(classify(&error).0, Kind::Permanent | Kind::Exists) {
             return Err(fault);
         }
         match self.get(name).await {
@@ -91,12 +91,15 @@ impl Prefix {
         }
     }
 
-    /// Fails if the object exists.
-    pub(crate) async fn put_new(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
+    /// Returns `false` if the object exists.
+    pub(crate) async fn try_put_new(&self, name: &str, content: &Bytes) -> Result<bool, Fault> {
         let client = self.connection.client()?;
         let path = self.path(name);
-        let stored = client.store.put_opts(&path, steps(content), PutMode::Create.into()).await;
-        stored.map(drop).map_err(|error| self.failed("write to", &error))
+        match client.store.put_opts(&path, steps(content), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(error) if classify(&error).0 == Kind::Exists => Ok(false),
+            Err(error) => Err(self.failed("write to", &error)),
+        }
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
@@ -105,7 +108,7 @@ impl Prefix {
             (Kind::ColdStorage, why) => {
                 Fault::Corrupt { object: name.into(), why: format!("is in cold storage ({why})") }
             }
-            (Kind::Transient | Kind::Permanent | Kind::Unauthenticated, _) => {
+            (Kind::Transient | Kind::Permanent | Kind::Unauthenticated | Kind::Exists, _) => {
                 self.failed(&format!("read {name} from"), &error)
             }
         };

@@ -49,6 +49,10 @@ impl Race {
     /// Checks the results of both nodes, and the listing afterwards.
     pub fn check(&self, own: &RaceResult, other: &RaceResult) -> Result<(), Fault> {
         check_winners(own, other)?;
+        // Nodes check their permission in this way, so the response must differ from a denial.
+        runtime().block_on(self.bucket.touch(&self.names()[0])).map_err(|why| {
+            Fault::Denied(format!("the service does not report that an object exists: {why}"))
+        })?;
         // A witness lists only its first two objects.
         for limit in [2, RACES] {
             let number = |name: &str| name.rsplit('/').next()?.parse::<usize>().ok();
@@ -63,7 +67,7 @@ impl Race {
 
     /// Deletes the objects, if the credentials allow that.
     pub fn end(&self) {
-        drop(runtime().block_on(self.bucket.remove(&self.names())));
+        drop(runtime().block_on(self.bucket.delete_in_batches(&self.names())));
         self.bucket.remove_empty(&self.directory);
     }
 }

@@ -10,9 +10,6 @@ use crate::encryption::Recipients;
 use archive_engine::{Fault, layout};
 use engine::witness::{DIRECTORY, Name, Segment, Store};
 
-/// A service responds to a bulk delete only when it is done, and the witness's timeout is short.
-const DELETE_BATCH: usize = 32;
-
 /// The witness has its own threads, so that hung backups cannot occupy them.
 pub(crate) fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -42,6 +39,10 @@ impl Store for WitnessStore {
         self.bucket.put_new(name, &content).await.map_err(|why| why.to_string())
     }
 
+    async fn touch(&self, name: &str) -> Result<(), String> {
+        self.bucket.touch(name).await.map_err(|why| why.to_string())
+    }
+
     async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {
         match self.bucket.fetch_durably(name).await {
             Ok(content) => Ok(Some(content.into())),
@@ -56,10 +57,7 @@ impl Store for WitnessStore {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), String> {
-        for batch in names.chunks(DELETE_BATCH) {
-            self.bucket.remove(batch).await.map_err(|why| why.to_string())?;
-        }
-        Ok(())
+        self.bucket.delete_in_batches(names).await.map_err(|why| why.to_string())
     }
 
     fn seal(&self, frames: &[u8]) -> Result<Segment, String> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::record::{DIRECTORY, DecodeError, Holder, Name, Record, Segment};
-use raft::types::{Index, Term};
+use raft::types::{Index, NodeId, Term};
 
 /// For how long after the start of a successful request a solo leader confirms reads alone. A recovery
 /// waits this long.
@@ -33,6 +33,8 @@ pub trait Store {
     /// Creates an object atomically and durably, and fails if it exists. It sends at most one request,
     /// because a repeated one could recreate a marker after the bucket was emptied.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), String>;
+    /// Creates an empty object unless it exists. Even then, it needs the permission to create objects.
+    async fn touch(&self, name: &str) -> Result<(), String>;
     /// `None` if the object does not exist.
     async fn get(&self, name: &str) -> Result<Option<Bytes>, String>;
     /// The first `limit` objects of one witness or of all, in order, without those that
@@ -69,6 +71,9 @@ pub(crate) enum Request {
     Begin { record: Record },
     /// Finds out whether this process may create objects.
     Test { process: u64 },
+    /// Finds out whether this node still has the permission to. Unlike a test, it adds no object or
+    /// version to the store after the first time, so it can be frequent.
+    CheckPermission { node: NodeId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +95,7 @@ pub(crate) enum Outcome {
     /// Another record has this number, or a higher one.
     Superseded,
     Tested,
+    Permitted,
     /// A write may or may not take effect.
     Failed(String),
 }
@@ -123,6 +129,10 @@ impl Job {
             }
             Request::Begin { record } => begin(store, id, record).await,
             Request::Test { process } => test(store, process, ticket).await,
+            Request::CheckPermission { node } => {
+                let name = format!("{DIRECTORY}/tests/node-{}", node.0);
+                store.touch(&name).await.map(|()| Outcome::Permitted)
+            }
         };
         Done { ticket, outcome: outcome.unwrap_or_else(Outcome::Failed) }
     }
@@ -239,6 +249,7 @@ pub async fn revoke(store: &impl Store, id: u64) -> Result<bool, String> {
             Outcome::Appended { .. }
             | Outcome::Superseded
             | Outcome::Tested
+            | Outcome::Permitted
             | Outcome::Failed(_) => {
                 unreachable!("no outcome of a read")
             }

@@ -86,6 +86,14 @@ fn a_solo_leader_counts_the_witness_and_not_its_partner() {
 }
 
 #[test]
+fn a_solo_leader_hears_its_partner_only_once_it_has_responded() {
+    let mut node = Node::serving(members(&[1, 2], &[], Some(7)));
+    assert!(!node.0.is_heard(NodeId(2)));
+    node.acknowledge(2);
+    assert!(node.0.is_heard(NodeId(2)));
+}
+
+#[test]
 fn a_restart_of_the_partner_voids_its_acknowledgements_until_the_leader_has_paired_again() {
     let mut node = Node::paired(members(&[1, 2], &[], Some(7)));
     drop(node.step(Input::Propose { sizes: vec![1] }));

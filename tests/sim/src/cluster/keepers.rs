@@ -51,17 +51,16 @@ impl Sim {
             return Ok(());
         }
         let ttl_ms = TTLS_MS[keeper];
-        let nodes = self.nodes.len();
-        let it = &mut self.keepers[keeper];
-        it.next_node = (it.next_node + 1) % nodes;
-        let (node, kept) = (it.next_node, *it);
+        let node = self.node_after(self.keepers[keeper].next_node);
+        self.keepers[keeper].next_node = node;
+        let kept = self.keepers[keeper];
+        // Nobody else asks for this id.
+        let id = 1_000_001 + kept.since_us + keeper as u64;
         let is_due = self.now >= kept.renewed_us + ttl_ms * 1000 / 3;
         self.later(if is_due { PAUSE_US } else { PAUSE_US * 3 }, Happening::Keep { keeper });
         let command = match kept {
-            // Nobody else asks for this id. A repetition is told that the lease exists.
-            Keeper { lease: 0, since_us, .. } => {
-                Command::Grant { id: 1_000_001 + since_us + keeper as u64, ttl_ms }
-            }
+            // A repetition is told that the lease exists.
+            Keeper { lease: 0, .. } => Command::Grant { id, ttl_ms },
             // Asking for the lock does not renew the lease.
             Keeper { token: None, lease, .. } if keeper == 0 && !is_due => {
                 let (name, owner) = (kept.lock_name(), String::new());
@@ -74,8 +73,29 @@ impl Sim {
             Keeper { lease, .. } if is_due => Command::KeepAlive { ids: vec![lease] },
             _ => return Ok(()),
         };
-        let write = Operation::Write(Box::new(command.into()));
-        self.request(node, Origin::Keeper { keeper, sent_us: self.now }, OPERATOR_TOKEN, write)
+        // A solo leader keeps its term through pauses, each of which advances the clock by a step. So
+        // a lease can expire while the responses to its grants time out, unless it is renewed meanwhile.
+        if kept.lease == 0 && self.plan.pair.is_some() {
+            let ignored = Origin::Keeper { keeper, sent_us: kept.since_us };
+            self.send_write(node, ignored, Command::KeepAlive { ids: vec![id] })?;
+        }
+        self.send_write(node, Origin::Keeper { keeper, sent_us: self.now }, command)
+    }
+
+    /// A pair's clients skip the unused slots, because often only one node can reach the leader.
+    fn node_after(&self, node: usize) -> usize {
+        let slots = self.nodes.len();
+        let mut following = (1..=slots).map(|step| (node + step) % slots);
+        following.find(|it| self.plan.pair.is_none() || self.nodes[*it].present).unwrap_or(node)
+    }
+
+    fn send_write(
+        &mut self,
+        node: usize,
+        origin: Origin,
+        command: Command,
+    ) -> Result<(), Violation> {
+        self.request(node, origin, OPERATOR_TOKEN, Operation::Write(Box::new(command.into())))
     }
 
     pub(super) fn kept(&mut self, keeper: usize, sent_us: u64, response: Response) {

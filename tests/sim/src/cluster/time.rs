@@ -47,6 +47,11 @@ impl TimeOracle {
         }
     }
 
+    /// Call when a leader begins to pair. It stops serving, however briefly, which pauses the clock.
+    pub(super) fn note_pairing(&mut self, term: Term) {
+        self.service.take_if(|service| service.term == term);
+    }
+
     fn created_us(&self, id: LogId) -> Option<u64> {
         let mut later = self.created.range((id.term, id.index.0)..=(id.term, u64::MAX));
         later.next().map(|(_, at_us)| *at_us)

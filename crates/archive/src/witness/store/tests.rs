@@ -151,6 +151,37 @@ fn a_create_in_a_cloud_is_conditional_and_is_never_retried() {
 }
 
 #[test]
+fn touching_an_object_that_exists_succeeds_only_with_the_permission_to_create_it() {
+    fn error(status: u16, code: &str) -> (u16, String) {
+        (status, format!("<Error><Code>{code}</Code></Error>"))
+    }
+    let (s3, azure) = ("s3://bucket/prefix", "az://account/container/prefix");
+    let check = |url, respond, is_permitted| {
+        let (store, _heads) = in_cloud(url, respond);
+        let touched = patiently(async || store.touch("witness/x").await);
+        assert_eq!(touched.is_ok(), is_permitted, "{:?}: {touched:?}", respond(""));
+        assert!(patiently(async || store.create("witness/x", Bytes::new()).await).is_err());
+    };
+    check(s3, |_| error(412, "PreconditionFailed"), true);
+    check(s3, |_| error(403, "AccessDenied"), false);
+    check(azure, |_| error(409, "BlobAlreadyExists"), true);
+    check(azure, |_| error(403, "UnauthorizedBlobOverwrite"), true);
+    check(azure, |_| error(403, "AuthorizationPermissionMismatch"), false);
+    check(azure, |_| error(409, "ContainerBeingDeleted"), false);
+}
+
+#[test]
+fn touching_a_file_leaves_it_as_it_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = without_short_timeout(dir.path());
+    runtime().block_on(store.create("witness/x", "first".into())).unwrap();
+    runtime().block_on(store.touch("witness/x")).unwrap();
+    assert_eq!(fs::read(dir.path().join("witness/x")).unwrap(), b"first");
+    assert_eq!(fs::read_dir(dir.path().join("witness")).unwrap().count(), 1);
+    assert!(runtime().block_on(store.touch("witness/x/y")).is_err(), "it is not a directory");
+}
+
+#[test]
 fn a_silent_cloud_is_given_up_after_two_seconds() {
     let (store, _heads) = in_cloud("s3://bucket/prefix", |_| (0, String::new()));
     let error = runtime().block_on(store.get("witness/x")).unwrap_err();

@@ -133,7 +133,7 @@ impl Takeover {
         };
         let is_late = self.awaited_us(now_us) >= 2 * self.timeout_us;
         let has_arrived = self.awaited.take_if(|(index, _)| matched >= *index).is_some();
-        if is_late || !self.partner_responds(raft, now_us) {
+        if is_late || !raft.hears_partner() {
             self.prompt_since_us = None;
         } else if has_arrived || matched == raft.last().index {
             self.prompt_since_us.get_or_insert(now_us);
@@ -145,12 +145,6 @@ impl Takeover {
 
     fn awaited_us(&self, now_us: u64) -> u64 {
         self.awaited.map_or(0, |(_, since_us)| now_us - since_us)
-    }
-
-    /// A new leader counts each member as heard at first, so Raft's view alone does not tell.
-    pub(in crate::core) fn partner_responds(&self, raft: &Raft, now_us: u64) -> bool {
-        raft.partner().is_some_and(|partner| raft.is_heard(partner))
-            && now_us - self.partner_at_us < self.timeout_us
     }
 
     /// Why this node should ask the witness for its vote.

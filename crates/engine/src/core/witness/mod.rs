@@ -256,7 +256,7 @@ impl<W> Core<W> {
         let is_needed =
             self.raft.transferring_to().is_some() || active.protocol.failure(now_us).is_some();
         self.raft.standing() == Some(Standing::Solo)
-            && active.takeover.partner_responds(&self.raft, now_us)
+            && self.raft.hears_partner()
             && (is_needed || active.takeover.has_passed_probation(now_us))
     }
 

@@ -25,7 +25,9 @@ const SECOND_US: u64 = 1_000_000;
 const READ_INTERVAL_US: u64 = 10 * SECOND_US;
 /// The interval while a node that does not lead finds the witness lost, or not yet begun.
 const LOST_INTERVAL_US: u64 = SECOND_US;
-/// The longest interval between two writes, so that expired credentials do not wait for a takeover to show.
+/// A node that may not write cannot take over, so it must find that out as soon as that it may not read.
+const PERMISSION_INTERVAL_US: u64 = READ_INTERVAL_US;
+/// The longest interval between two writes. Only they show that the store also accepts new objects.
 const WRITE_INTERVAL_US: u64 = 3600 * SECOND_US;
 /// For how long a node waits for a witness that fails or is silent, before it does without.
 const PATIENCE_US: u64 = 2 * SECOND_US;
@@ -80,6 +82,7 @@ pub(super) struct Protocol {
     /// A read was scheduled since this node began to want the vote.
     has_asked: bool,
     read_at_us: u64,
+    permission_at_us: u64,
     test_at_us: u64,
     append_at_us: u64,
 }
@@ -102,6 +105,7 @@ impl Protocol {
             suspects_copy_since: None,
             has_asked: false,
             read_at_us: 0,
+            permission_at_us: 0,
             test_at_us: 0,
             append_at_us: 0,
         }
@@ -219,8 +223,11 @@ impl Protocol {
         if facts.now_us >= self.read_at_us {
             return Some(Request::Read { seen: self.seen });
         }
-        let is_test_due = facts.now_us >= self.test_at_us || self.cannot_write();
-        is_test_due.then_some(Request::Test { process: facts.own.number })
+        if facts.now_us >= self.test_at_us || self.cannot_write() {
+            return Some(Request::Test { process: facts.own.number });
+        }
+        let is_check_due = facts.now_us >= self.permission_at_us;
+        is_check_due.then_some(Request::CheckPermission { node: facts.own.node })
     }
 
     fn must_begin(&self) -> bool {
@@ -250,7 +257,7 @@ impl Protocol {
                 self.found(&record, until, facts)
             }
             Outcome::Appended { number, record, has_marker } => {
-                self.access.succeeded(Operation::Write);
+                self.note_write(facts);
                 self.note_record(number, record, facts);
                 if !has_marker {
                     self.note_loss(Loss::Deleted, facts);
@@ -273,8 +280,11 @@ impl Protocol {
                 matches!(self.stage, Stage::Voting | Stage::Solo(_)).then_some(refused)
             }
             Outcome::Tested => {
-                self.access.succeeded(Operation::Write);
-                self.test_at_us = facts.now_us + WRITE_INTERVAL_US;
+                self.note_write(facts);
+                None
+            }
+            Outcome::Permitted => {
+                self.permission_at_us = facts.now_us + PERMISSION_INTERVAL_US;
                 None
             }
             Outcome::Failed(why) => {
@@ -286,6 +296,12 @@ impl Protocol {
                 matches!(self.stage, Stage::Voting).then_some(refused)
             }
         }
+    }
+
+    fn note_write(&mut self, facts: &Facts<'_>) {
+        self.access.succeeded(Operation::Write);
+        self.permission_at_us = facts.now_us + PERMISSION_INTERVAL_US;
+        self.test_at_us = facts.now_us + WRITE_INTERVAL_US;
     }
 
     fn note_record(&mut self, number: u64, record: Record, facts: &Facts<'_>) {
@@ -344,7 +360,6 @@ impl Protocol {
 
     fn appended(&mut self, record: &Record, until: u64, facts: &Facts<'_>) -> Option<WitnessInput> {
         self.append_at_us = facts.now_us + WRITE_INTERVAL_US;
-        self.test_at_us = self.append_at_us;
         // The new record may grant a vote that the last one did not.
         self.has_asked = false;
         match &mut self.stage {

@@ -49,6 +49,8 @@ pub(super) struct Bucket {
     pub(super) archived: u64,
     /// Until when each node's requests fail.
     pub(super) outages_us: [u64; SLOTS],
+    /// The node that may read, but not write.
+    pub(super) read_only: Option<usize>,
     /// Each job and each late write holds a clone.
     pub(super) in_flight: Rc<()>,
 }
@@ -135,9 +137,20 @@ impl SimStore {
 
 impl Store for SimStore {
     async fn create(&self, name: &str, content: Bytes) -> Result<(), String> {
-        let name = Name::parse(name);
-        // Test objects are not kept.
-        self.request(move |sim| name.map_or(Ok(()), |name| sim.create_object(name, content))).await
+        let (name, node) = (Name::parse(name), self.node);
+        self.request(move |sim| {
+            if node.is_some() && node == sim.pair.bucket.read_only {
+                return Err("access denied".into());
+            }
+            // Test objects are not kept.
+            name.map_or(Ok(()), |name| sim.create_object(name, content))
+        })
+        .await
+    }
+
+    async fn touch(&self, name: &str) -> Result<(), String> {
+        assert_eq!(Name::parse(name), None, "only test objects are touched");
+        self.create(name, Bytes::new()).await
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, String> {

@@ -131,6 +131,7 @@ impl Sim {
             (_, Standing::Pairing | Standing::Paired) => {}
         }
         if standing == Standing::Pairing {
+            self.time.note_pairing(term);
             return Ok(()); // it commits nothing, and may still find that it must not lead
         }
         // One copy has forgotten its entries, and the other was not heard. That defeats three nodes too.

@@ -11,7 +11,7 @@ use engine::{Answer, Event, Unavailable, WriteError};
 use super::bucket::SimStore;
 use super::faults::BucketDamage::{Emptied, MarkerDeleted, RecordCorrupted};
 use crate::cluster::members::SLOTS;
-use crate::cluster::{Sim, Violation, checks, node_of};
+use crate::cluster::{Happening, Sim, Violation, checks, node_of};
 
 pub(super) const SECOND_US: u64 = 1_000_000;
 const STEP_US: u64 = 50_000;
@@ -32,6 +32,7 @@ pub(super) const TRIALS: &[(&str, Trial)] = &[
     ("stopped solo leaders", Sim::stop_solo_leader),
     ("old images", Sim::return_with_old_image),
     ("lost witnesses", Sim::lose_witness),
+    ("read-only followers", Sim::lose_write_permission),
     ("copied clusters", Sim::meet_copy),
     ("restarts without the bucket", Sim::restart_without_bucket),
     ("solo leaders without the bucket", Sim::lose_bucket_while_solo),
@@ -73,6 +74,8 @@ impl Sim {
         let mut voters = self.ruling().voters.iter().map(|id| node_of(id.0));
         let partner = voters.find(|node| *node != leader).expect("it has one");
         self.note_situation(name);
+        // The chaos's pauses are over, and their timers must not end those of the trial.
+        self.queue.retain(|due| !matches!(due.what, Happening::Resume { .. }));
         trial(self, leader, partner)
             .map_err(|Violation(why)| Violation(format!("{name}: {why}: {}", self.picture())))
     }
@@ -218,6 +221,19 @@ impl Sim {
         self.serves_within(SECOND_US / 2)?;
         self.tolerates_within(22 * SECOND_US)?;
         require(self.ruling().witness != id, "the witness was refilled")
+    }
+
+    /// A follower appends nothing, so only its checks show that it could not take over.
+    fn lose_write_permission(&mut self, _: usize, partner: usize) -> Result<(), Violation> {
+        self.pair.bucket.read_only = Some(partner);
+        self.holds_within(11 * SECOND_US, "noticing", |sim| sim.tolerant_leader().is_none())?;
+        for _ in 0..12 {
+            self.run_until(self.now + SECOND_US)?;
+            require(self.tolerant_leader().is_none(), "a tolerance is reported")?;
+        }
+        self.serves_within(SECOND_US / 2)?;
+        self.pair.bucket.read_only = None;
+        self.tolerates_within(2 * SECOND_US)
     }
 
     /// A copy of both machines pairs, in a later term and with entries of its own.
