@@ -127,9 +127,10 @@ class Pair(Cluster):
         ca = self.folder / f"{node}/tls/ca.pem"
         return super().login(node) | ({"MMAPD_CACERT": str(ca)} if ca.exists() else {})
 
-    def request(self, node: int, method: str, path: str, body: bytes | None = None, seconds: float = 30) -> tuple[int, Any]:
+    def request(self, node: int, method: str, path: str, body: bytes | None = None, seconds: float = 30,
+                headers: Mapping[str, str] | None = None) -> tuple[int, Any]:
         """One attempt. It trusts the node's current CA, and returns the status and the JSON body of errors too."""
-        headers = {"Authorization": f"Bearer {self.admin_token}"}
+        headers = {"Authorization": f"Bearer {self.admin_token}", **(headers or {})}
         request = urllib.request.Request(self.urls[node] + path, body, headers, method=method)
         try:
             with tls_opener(self.folder / f"{node}/tls/ca.pem").open(request, timeout=seconds) as response:
@@ -137,15 +138,23 @@ class Pair(Cluster):
         except HTTPError as error:
             return error.code, json.load(error)
 
-    def read(self, node: int, path: str) -> Any:
-        def attempt() -> Any:
-            self.check_alive()
-            status, body = self.request(node, "GET", path)
-            if status != 200:
-                raise OSError(f"{status}: {body}")
-            return body
+    def wait(self, what: str, condition: Callable[[], Any]) -> Any:
+        """Like `wait_for`, but fails at once if a node has exited."""
 
-        return wait_for(attempt, f"node {node + 1} serves {path}", DEADLINE, 0.2)
+        def checked() -> Any:
+            self.check_alive()
+            return condition()
+
+        return wait_for(checked, what, DEADLINE, 0.1)
+
+    def read_once(self, node: int, path: str) -> Any:
+        status, body = self.request(node, "GET", path)
+        if status != 200:
+            raise OSError(f"{status}: {body}")
+        return body
+
+    def read(self, node: int, path: str) -> Any:
+        return self.wait(f"node {node + 1} serves {path}", lambda: self.read_once(node, path))
 
     def witness(self, node: int) -> Any:
         return self.read(node, "/v1/cluster")["witness"]
@@ -177,14 +186,13 @@ class Pair(Cluster):
         """Waits until the node has acknowledged this many writes."""
 
         def attempt() -> bool:
-            self.check_alive()
             status, body = self.try_write(node)
             if status != 201:
                 raise OSError(f"{status}: {body}")
             return True
 
         for _ in range(count):
-            wait_for(attempt, f"node {node + 1} acknowledges a write", DEADLINE, 0.2)
+            self.wait(f"node {node + 1} acknowledges a write", attempt)
 
     def verify(self, node: int) -> None:
         """The node has every acknowledged write, and no rejected one."""

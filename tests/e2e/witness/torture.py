@@ -22,12 +22,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
-from urllib.request import Request
 
 from tests.e2e.archive.harness import (
     WITNESS_VERSION,
@@ -40,7 +38,7 @@ from tests.e2e.clients.cluster import CLIENTS, address, ip
 from tests.e2e.witness.pair import BOTH, DEADLINE, Pair
 from tests.support.checks import absolute, named, parse, select, timed
 from tests.support.commands import ROOT
-from tests.support.nodes import get, wait_for
+from tests.support.nodes import get
 
 LOGS = ROOT / "target/witness/torture"
 # The bucket has its own address, so that a node can lose it and keep its clients.
@@ -66,16 +64,6 @@ class S3Pair(Pair):
         self.bucket = Proxy(address=address(BUCKET))
         self.settings = SMALL_FILES | {"AWS_ENDPOINT_URL": self.bucket.endpoint}
 
-    def read_once(self, node: int, path: str) -> Any:
-        return json.loads(get(self.urls[node] + path, opener=self.opener))
-
-    def wait(self, what: str, condition: Callable[[], Any]) -> Any:
-        def checked() -> Any:
-            self.check_alive()
-            return condition()
-
-        return wait_for(checked, what, DEADLINE, 0.1)
-
     def is_solo(self, node: int) -> bool:
         return self.leads(node) and self.read_once(node, "/v1/cluster")["witness"]["state"] == "solo"
 
@@ -86,13 +74,9 @@ class S3Pair(Pair):
     def succeeds(self, node: int, method: str) -> bool:
         """Whether a write or a linearizable read succeeds."""
         path = "/v1/keys/probe" if method == "PUT" else "/v1/keys/counter"
-        request = Request(f"{self.urls[node]}{path}?timeout=1s", b"x" if method == "PUT" else None, method=method)
-        try:
-            self.opener.open(request, timeout=DEADLINE).close()
-        except HTTPError as error:
-            assert error.code in (503, 504), f"{method} on node {node + 1}: {error.code} {error.read()!r}"
-            return False
-        return True
+        status, body = self.request(node, method, f"{path}?timeout=1s", b"x" if method == "PUT" else None, DEADLINE)
+        assert status in (200, 201, 503, 504), f"{method} on node {node + 1}: {status} {body}"
+        return status in (200, 201)
 
     def power_off(self, node: int) -> None:
         self.drop(node, BUCKET)
@@ -117,14 +101,12 @@ class Increments:
     def attempt(self, node: int, name: str) -> int | None:
         # The short timeouts leave outcomes unknown, and the long one lets a slow machine make progress.
         seconds = random.choice([1, 1, 1, 10])
-        request = Request(f"{self.pair.urls[node]}/v1/increment/counter?timeout={seconds}s", b"", {"Idempotency-Key": name})
-        try:
-            with self.pair.opener.open(request, timeout=seconds + 1) as response:
-                return int(json.load(response)["value"])
-        except HTTPError as error:
-            assert error.code in (429, 503, 504), f"an increment got {error.code}: {error.read()!r}"
-        except (OSError, http.client.HTTPException):
-            pass
+        with suppress(OSError, http.client.HTTPException):
+            status, body = self.pair.request(node, "POST", f"/v1/increment/counter?timeout={seconds}s", b"", seconds + 1,
+                                             {"Idempotency-Key": name})
+            if status in (200, 201):
+                return int(body["value"])
+            assert status in (429, 503, 504), f"an increment got {status}: {body}"
         self.retries += 1
         return None
 
