@@ -18,7 +18,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -132,11 +132,16 @@ class Haproxy:
                  "HAProxy reaches the new node")
 
 
+def authorize(cluster: with_kubernetes.Cluster, shell: Callable[[str], object]) -> tuple[str, ...]:
+    """Runs the manual's commands in an administrator's shell. Returns the API server's flags for its certificate."""
+    *commands, start = blocks("docs/etcd.md", "Kubernetes", "sh")[0].splitlines()
+    shell("\n".join([f"cd {cluster.folder}", *commands]))
+    return tuple(re.findall(r"--etcd-\w+file=\S+", start))
+
+
 def start_kubernetes(store: Production, stack: ExitStack) -> with_kubernetes.Cluster:
     cluster = with_kubernetes.Cluster(store, with_kubernetes.prepare(), stack)
-    *commands, start = blocks("docs/etcd.md", "Kubernetes", "sh")[0].splitlines()
-    store.shell("\n".join([f"cd {cluster.folder}", *commands]))
-    with_kubernetes.start(cluster, servers=BALANCER, flags=tuple(re.findall(r"--etcd-\w+file=\S+", start)))
+    with_kubernetes.start(cluster, servers=BALANCER, flags=authorize(cluster, store.shell))
     return cluster
 
 

@@ -137,10 +137,7 @@ def named(name: str, **fields: object) -> dict[str, Any]:
     return {"metadata": {"name": name}, **fields}
 
 
-def start(cluster: Cluster, compaction: str = "15s",
-          # That controller would put a ConfigMap among ours.
-          controllers: str = "*,-root-ca-certificate-publisher-controller", flags: tuple[str, ...] = (),
-          servers: str | None = None) -> None:
+def start_api_server(cluster: Cluster, compaction: str, flags: tuple[str, ...], servers: str | None) -> None:
     cluster.spawn(
         "kube-apiserver", f"--etcd-servers={servers or ','.join(cluster.store.urls)}",
         f"--etcd-compaction-interval={compaction}", "--bind-address=127.0.0.1", f"--secure-port={cluster.port}",
@@ -150,6 +147,13 @@ def start(cluster: Cluster, compaction: str = "15s",
         # An endpoint of a service may not be on loopback.
         "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", *flags)
     cluster.wait(lambda: cluster.get("/readyz"), "the API server is ready")
+
+
+def start(cluster: Cluster, compaction: str = "15s",
+          # That controller would put a ConfigMap among ours.
+          controllers: str = "*,-root-ca-certificate-publisher-controller", flags: tuple[str, ...] = (),
+          servers: str | None = None) -> None:
+    start_api_server(cluster, compaction, flags, servers)
     cluster.spawn(
         "kube-controller-manager", "--kubeconfig=config", "--secure-port=0", "--flex-volume-plugin-dir=plugins",
         f"--controllers={controllers}",
