@@ -1,15 +1,18 @@
 """Planned changes to a pair, and copies of it:  python3 -m tests.e2e.witness.operations PATH_TO_MMAPD
 
-The witness is in a shared directory. Needs root and iproute2. Logs are left in target/witness.
+The witness is in a shared directory. Needs root, iproute2 and openssl. Logs are left in target/witness.
 """
 
 import contextlib
 import re
+import secrets
+import shutil
 import subprocess
 from collections.abc import Iterator
 from signal import SIGKILL, SIGSTOP
 
 from tests.e2e.clients.cluster import address
+from tests.e2e.upgrade.rolling import HOLD
 from tests.e2e.witness.pair import (
     BOTH,
     BOTH_BEHIND,
@@ -21,7 +24,17 @@ from tests.e2e.witness.pair import (
 )
 from tests.support.checks import named
 from tests.support.commands import run
-from tests.support.nodes import wait_for
+from tests.support.nodes import tls_opener, wait_for
+
+# The feature version that added the witness. A hold keeps a cluster below it only while it is the newest.
+WITNESS_FEATURE = 12
+HAND_CONFIGURED = """
+node = {{id = {id}, listen = "{listen}"}}
+storage = {{db = "{folder}/db", log = "{folder}/log"}}
+auth = {{admin_token = "{folder}/admin-token"}}
+tls = {{cert = "{folder}/tls/node.pem", key = "{folder}/tls/node.key", ca = "{folder}/tls/ca.pem", names = "node"}}
+cluster = {{peers = {peers}}}
+"""
 
 
 def enabling_needs_working_backups_and_two_running_nodes(pair: Pair) -> None:
@@ -39,6 +52,56 @@ def enabling_needs_working_backups_and_two_running_nodes(pair: Pair) -> None:
     pair.wait_for_health(0, "working backups", lambda it: it["verdict"] == "healthy")
     # Through the member that still waits for a third.
     pair.mmapctl(1, "witness", "enable")
+    pair.take_over()
+
+
+def configure_by_hand(pair: Pair) -> None:
+    """Prepares both nodes without `init`, whose managed certificates rule out automatic membership."""
+    new = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+    run(*new, "-subj", "/CN=ca", "-addext", "keyUsage=keyCertSign", "-keyout", "ca.key", "-out", "ca.pem", cwd=pair.folder)
+    pair.admin_token = secrets.token_hex()
+    pair.opener = tls_opener(pair.folder / "ca.pem")
+    pair.opener.addheaders = [("Authorization", f"Bearer {pair.admin_token}")]
+    peers = [f"{node + 1}={pair.urls[node]}" for node in BOTH]
+    for node in BOTH:
+        folder = pair.folder / str(node)
+        (folder / "tls").mkdir(parents=True)
+        shutil.copy(pair.folder / "ca.pem", folder / "tls")
+        run(*new, "-subj", "/CN=node", "-CA", "ca.pem", "-CAkey", pair.folder / "ca.key", "-keyout", "node.key", "-out", "node.pem",
+            "-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=IP:{address(node)}", cwd=folder / "tls")
+        (folder / "admin-token").touch(0o600)
+        (folder / "admin-token").write_text(pair.admin_token)
+        listen = pair.urls[node].removeprefix("https://")
+        (folder / "mmapd.toml").write_text(HAND_CONFIGURED.format(id=node + 1, folder=folder, listen=listen, peers=peers))
+
+
+def automatic_membership_rules_out_a_witness(pair: Pair) -> None:
+    def restart_without_the_setting(node: int) -> None:
+        pair.terminate(node)
+        pair.node_settings[node] = {"MMAPD_CLUSTER__AUTOMATIC": "false"}
+        pair.start(node)
+        pair.serves(*BOTH)
+
+    def is_rejected() -> None:
+        pair.wait("node 1 leads", lambda: pair.leads(0) or pair.execute(0, "leader", "--transfer", 1).returncode == 0)
+        pair.wait("backups work", lambda: pair.read_once(0, "/v1/backups")["ranges"])
+        settings = pair.mmapctl(0, "settings", "list")
+        pair.cannot_enable("cluster.automatic")
+        assert not pair.records() and pair.mmapctl(0, "settings", "list") == settings
+
+    configure_by_hand(pair)
+    pair.configure({"MMAPD_CLUSTER__AUTOMATIC": "true", "MMAPD_BACKUP__URL": str(pair.archive)})
+    for node in BOTH:
+        pair.start(node)
+    pair.serves(*BOTH)
+    is_rejected()
+    # One node with the setting is enough, even if it follows.
+    restart_without_the_setting(0)
+    is_rejected()
+    # Nothing else stood in the way.
+    restart_without_the_setting(1)
+    pair.wait_for_health(0, "working backups", lambda it: it["verdict"] == "healthy")
+    pair.mmapctl(0, "witness", "enable")
     pair.take_over()
 
 
@@ -80,6 +143,53 @@ def a_rolling_restart(pair: Pair) -> None:
             pair.start(node)
             pair.serves(node)
     pair.paired()
+
+
+def hold_the_upgrade(pair: Pair) -> None:
+    """Starts two nodes at the previous release's feature version, which has no witness."""
+    pair.configure(HOLD)
+    # `init` chooses the first feature version.
+    pair.env |= HOLD
+    pair.bootstrap(pair.archive)
+    pair.wait_for_health(0, "working backups", lambda it: it["verdict"] == "healthy")
+    assert feature_versions(pair) == {WITNESS_FEATURE - 1}
+
+
+def feature_versions(pair: Pair) -> set[int]:
+    return {pair.read(node, "/v1/status")["rules"] for node in BOTH}
+
+
+def enable_after_the_upgrade(pair: Pair) -> None:
+    pair.wait("the upgrade is complete", lambda: feature_versions(pair) == {WITNESS_FEATURE})
+    pair.mmapctl(0, "witness", "enable")
+    pair.start(pair.take_over()[1])
+    pair.paired()
+
+
+def enabling_waits_for_a_rolling_upgrade(pair: Pair) -> None:
+    """A node that holds the upgrade stands in for one of the previous release."""
+    hold_the_upgrade(pair)
+    with pair.load():
+        # The leader is last, as in the manual.
+        for node in reversed(BOTH):
+            pair.cannot_enable(f"needs feature version {WITNESS_FEATURE}")
+            assert feature_versions(pair) == {WITNESS_FEATURE - 1} and not pair.records()
+            pair.terminate(node)
+            pair.node_settings[node] = dict.fromkeys(HOLD, "false")
+            pair.start(node)
+            pair.serves(*BOTH)
+        enable_after_the_upgrade(pair)
+    pair.serves(*BOTH)
+
+
+def enabling_waits_until_a_held_upgrade_is_finalized(pair: Pair) -> None:
+    """The setting stays, and must not affect the node that restarts after the takeover."""
+    hold_the_upgrade(pair)
+    with pair.load():
+        pair.cannot_enable(f"needs feature version {WITNESS_FEATURE}")
+        pair.mmapctl(0, "cluster", "upgrade", "--finalize")
+        enable_after_the_upgrade(pair)
+    pair.serves(*BOTH)
 
 
 def a_ca_rotation(pair: Pair) -> None:
@@ -180,6 +290,8 @@ def a_copy_pairs_while_the_original_is_stopped(pair: Pair) -> None:
 
 if __name__ == "__main__":
     main("tests.e2e.witness.operations", named(
-        enabling_needs_working_backups_and_two_running_nodes, the_witness_is_enabled_and_disabled, a_rolling_restart,
+        enabling_needs_working_backups_and_two_running_nodes, automatic_membership_rules_out_a_witness,
+        the_witness_is_enabled_and_disabled, a_rolling_restart,
+        enabling_waits_for_a_rolling_upgrade, enabling_waits_until_a_held_upgrade_is_finalized,
         a_ca_rotation, a_dead_machine_is_replaced, a_solo_leader_chooses_one_copy,
         a_copy_of_both_machines_does_not_stop_a_paired_original, a_copy_pairs_while_the_original_is_stopped))
