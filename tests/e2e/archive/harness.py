@@ -23,6 +23,7 @@ ENDPOINT = "http://127.0.0.1:8333"
 FILE_API = "http://127.0.0.1:8888/buckets/backups"
 KEY_ID, SECRET = "test-id", "test-secret"
 KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
+READER_ID = "reader-id"
 # Hosts below it name a bucket.
 DOMAIN = "s3.test"
 
@@ -55,7 +56,8 @@ class SeaweedFs:
     def __enter__(self) -> Self:
         keys = [{"accessKey": key_id, "secretKey": secret} for key_id, secret in KEYS.items()]
         identity = {"name": "test", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
-        (self.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        reader = {"name": "reader", "credentials": [{"accessKey": READER_ID, "secretKey": SECRET}], "actions": ["Read", "List"]}
+        (self.directory / "s3.json").write_text(json.dumps({"identities": [identity, reader]}))
         program, launcher = weed(self.version), [] if self.version == VERSION else PRIVATE_TMP
         with (self.directory / "weed.log").open("ab") as log:
             self.process = subprocess.Popen(

@@ -20,6 +20,7 @@ from tests.e2e.archive.cloud_services import (
 from tests.e2e.archive.harness import (
     ENDPOINT,
     KEY_ID,
+    READER_ID,
     SECRET,
     WITNESS_VERSION,
     SeaweedFs,
@@ -66,10 +67,10 @@ def publish(url: str) -> str:
     return f"http://{address(CLIENTS)}:{listener.getsockname()[1]}"
 
 
-def set_secret(pair: Pair, node: int, secret: str) -> None:
+def set_secret(pair: Pair, node: int, secret: str, key_id: str = KEY_ID) -> None:
     new = pair.folder / "new-keys"
     new.touch(0o600)
-    new.write_text(f"AWS_ACCESS_KEY_ID={KEY_ID}\nAWS_SECRET_ACCESS_KEY={secret}\n")
+    new.write_text(f"AWS_ACCESS_KEY_ID={key_id}\nAWS_SECRET_ACCESS_KEY={secret}\n")
     pair.node_settings[node] = {"MMAPD_BACKUP__CREDENTIALS": str(new.replace(pair.folder / f"keys-{node}"))}
 
 
@@ -123,6 +124,18 @@ def seaweedfs_rejects_the_credentials(pair: Pair) -> None:
         assert pair.witness(solo)["id"] == witness["id"]
 
 
+def a_follower_may_only_read(pair: Pair) -> None:
+    with SeaweedFs(pair.archive, WITNESS_VERSION):
+        pair.enable(*s3_options(pair))
+        leader, follower = pair.paired()
+        set_secret(pair, follower, SECRET, READER_ID)
+        health = pair.wait_for_health(leader, "a failing witness", lambda it: findings(it, "witness-failing"))
+        [found] = findings(health, "witness-failing")
+        assert (health["tolerates"], found["member"]) == (0, follower + 1) and "cannot write" in found["observed"], health
+        set_secret(pair, follower, SECRET)
+        pair.take_over()
+
+
 def rclone_is_rejected(pair: Pair) -> None:
     (pair.archive / "backups").mkdir()
     with (pair.logs / "rclone.log").open("wb") as log:
@@ -142,4 +155,5 @@ def rclone_is_rejected(pair: Pair) -> None:
 
 if __name__ == "__main__":
     main("tests.e2e.witness.stores", named(
-        takeovers_with_seaweedfs, takeovers_with_azurite, seaweedfs_rejects_the_credentials, rclone_is_rejected), install)
+        takeovers_with_seaweedfs, takeovers_with_azurite, seaweedfs_rejects_the_credentials, a_follower_may_only_read,
+        rclone_is_rejected), install)
