@@ -113,8 +113,8 @@ const CHECK_MEMBER: &str =
 const CHECK_NETWORK: &str = "Check the network between them in both directions.";
 const FINISH_UPGRADE: &str =
     "Finish the upgrade; `mmapctl cluster upgrade` lists the remaining nodes.";
-const ADD_VOTERS: &str =
-    "Three voters survive a failure, and so do two with `mmapctl witness enable`.";
+const ADD_VOTERS: &str = "Three voters survive a failure. Unless membership is automatic, so do two \
+    with `mmapctl witness enable`.";
 const FREE_SPACE: &str =
     "Free space or grow the volume; `mmapctl du` shows whether the keys have grown.";
 const DELETE_KEYS: &str = "Delete keys or raise the quota; `mmapctl du` shows the largest folders.";

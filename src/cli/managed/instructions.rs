@@ -98,5 +98,7 @@ pub(super) fn join_commands(tokens: &[String], has_systemd: bool) -> String {
     let options = join_options(has_systemd);
     let joins: String =
         tokens.iter().map(|it| format!("  mmapd join {it} {options} HOST\n")).collect();
-    format!("Within an hour, run one of these on each of two other machines, or on one if you will use a witness:\n{joins}")
+    format!(
+        "Within an hour, run one of these on each of two other machines, or on one if you will use a witness:\n{joins}"
+    )
 }

@@ -82,9 +82,7 @@ impl Sim {
             (2, Some(id)) if is_fickle && is_solo && self.rng.below(4) == 0 => {
                 (MemberChange::Remove { id }, None)
             }
-            (2, _) if is_fickle && self.rng.below(6) == 0 => {
-                (MemberChange::SetWitness(None), None)
-            }
+            (2, _) if is_fickle && self.rng.below(6) == 0 => (MemberChange::SetWitness(None), None),
             (3.., Some(id)) => (MemberChange::Remove { id }, None),
             _ => return Ok(()),
         };
