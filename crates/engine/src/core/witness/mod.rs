@@ -253,8 +253,9 @@ impl<W> Core<W> {
     fn should_pair(&self) -> bool {
         let Some(active) = &self.witness.active else { return false };
         let now_us = self.ticking_us();
-        let is_needed =
-            self.raft.transferring_to().is_some() || active.protocol.failure(now_us).is_some();
+        let is_needed = self.raft.transferring_to().is_some()
+            || active.protocol.failure(now_us).is_some()
+            || active.protocol.is_upload_overdue(now_us);
         self.raft.standing() == Some(Standing::Solo)
             && self.raft.hears_partner()
             && (is_needed || active.takeover.has_passed_probation(now_us))

@@ -31,6 +31,9 @@ const PERMISSION_INTERVAL_US: u64 = READ_INTERVAL_US;
 const WRITE_INTERVAL_US: u64 = 3600 * SECOND_US;
 /// For how long a node waits for a witness that fails or is silent, before it does without.
 const PATIENCE_US: u64 = 2 * SECOND_US;
+/// A job has up to three requests, and the store fails each that makes no progress for 2 s. So a younger
+/// job may merely be slow.
+const SILENCE_US: u64 = 3 * PATIENCE_US;
 const SILENT: &str = "the store does not respond";
 
 #[derive(Debug)]
@@ -359,7 +362,10 @@ impl Protocol {
     }
 
     fn appended(&mut self, record: &Record, until: u64, facts: &Facts<'_>) -> Option<WitnessInput> {
-        self.append_at_us = facts.now_us + WRITE_INTERVAL_US;
+        // Each read downloads the newest record, so an idle leader follows an upload with an empty one.
+        let interval_us =
+            if record.entries.is_some() { READ_INTERVAL_US } else { WRITE_INTERVAL_US };
+        self.append_at_us = facts.now_us + interval_us;
         // The new record may grant a vote that the last one did not.
         self.has_asked = false;
         match &mut self.stage {
@@ -407,11 +413,12 @@ impl Protocol {
         self.access.works() && self.failure(now_us).is_none()
     }
 
-    /// Why the witness has been failing or silent for [`PATIENCE_US`].
+    /// Why the witness has been failing for [`PATIENCE_US`], or silent for [`SILENCE_US`].
     pub(super) fn failure(&self, now_us: u64) -> Option<&str> {
-        let silence = self.pending.map(|pending| (SILENT, pending.since_us));
-        let (why, since_us) = self.access.error().or(silence)?;
-        (now_us - since_us >= PATIENCE_US).then_some(why)
+        match self.access.error() {
+            Some((why, since_us)) => (now_us - since_us >= PATIENCE_US).then_some(why),
+            None => (now_us - self.pending?.since_us >= SILENCE_US).then_some(SILENT),
+        }
     }
 
     pub(super) fn is_upload_overdue(&self, now_us: u64) -> bool {

@@ -49,6 +49,8 @@ pub(super) struct Bucket {
     pub(super) archived: u64,
     /// Until when each node's requests fail.
     pub(super) outages_us: [u64; SLOTS],
+    /// How much longer than usual each request takes.
+    pub(super) extra_delay_us: u64,
     /// The node that may read, but not write.
     pub(super) read_only: Option<usize>,
     /// Each job and each late write holds a clone.
@@ -110,6 +112,10 @@ impl SimStore {
         effect: impl FnOnce(&mut Sim) -> Result<T, String> + 'static,
     ) -> Result<T, String> {
         let failure = self.draw_failure().await;
+        let extra_us = self.task.with(|sim| sim.pair.bucket.extra_delay_us).await;
+        if extra_us > 0 {
+            self.task.sleep(extra_us).await;
+        }
         self.travel().await;
         let result = match failure {
             None => self.task.with(effect).await,

@@ -6,7 +6,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use engine::witness::{self, Holder, Name, NamedProcess, READ_VALIDITY, Record, Segment};
-use engine::{Answer, Event, Unavailable, WriteError};
+use engine::{Answer, Core, Event, Unavailable, WriteError};
+use raft::Standing;
 
 use super::bucket::SimStore;
 use super::faults::BucketDamage::{Emptied, MarkerDeleted, RecordCorrupted};
@@ -33,6 +34,7 @@ pub(super) const TRIALS: &[(&str, Trial)] = &[
     ("old images", Sim::return_with_old_image),
     ("lost witnesses", Sim::lose_witness),
     ("read-only followers", Sim::lose_write_permission),
+    ("slow buckets", Sim::slow_bucket_down),
     ("copied clusters", Sim::meet_copy),
     ("restarts without the bucket", Sim::restart_without_bucket),
     ("solo leaders without the bucket", Sim::lose_bucket_while_solo),
@@ -234,6 +236,33 @@ impl Sim {
         self.serves_within(SECOND_US / 2)?;
         self.pair.bucket.read_only = None;
         self.tolerates_within(2 * SECOND_US)
+    }
+
+    /// No request fails, although two in a row take longer than a node's patience.
+    fn slow_bucket_down(&mut self, leader: usize, partner: usize) -> Result<(), Violation> {
+        self.pair.bucket.extra_delay_us = 1_200_000;
+        self.run_without_failure(leader)?;
+        self.take_down(partner, true);
+        self.holds_within(12 * SECOND_US, "taking over", |sim| {
+            let status = sim.nodes[leader].core.as_ref().and_then(Core::witness_status);
+            status.is_some_and(|it| it.standing == Some(Standing::Solo))
+        })?;
+        // The clients give up before a write has committed, so only the log shows that it does.
+        let committed = self.committed;
+        self.run_without_failure(leader)?;
+        require(self.committed > committed, "nothing is committed")?;
+        self.pair.bucket.extra_delay_us = 0;
+        self.bring_back()
+    }
+
+    fn run_without_failure(&mut self, node: usize) -> Result<(), Violation> {
+        let end_us = self.now + 13 * SECOND_US;
+        while self.now < end_us {
+            self.run_until(self.now + STEP_US)?;
+            let status = self.nodes[node].core.as_ref().and_then(Core::witness_status);
+            require(status.is_some_and(|it| it.failure.is_none()), "a failure is reported")?;
+        }
+        Ok(())
     }
 
     /// A copy of both machines pairs, in a later term and with entries of its own.
