@@ -49,7 +49,12 @@ pub async fn enable(mut operation: Operation<'_>) -> Result<Enabled, ApiError> {
     }
     // The node that the client has asked does the waiting.
     let is_tolerant = !operation.is_relayed() && becomes_tolerant(context).await;
-    Ok(Enabled { cluster: cluster::from_leader(context).await, is_tolerant })
+    let cluster = cluster::from_leader(context).await;
+    // Only a leader's view is current.
+    if cluster.witness.is_none() && cluster.leader == Some(cluster.told_by) {
+        return Err(ApiError::Conflict("another request has disabled the witness again".into()));
+    }
+    Ok(Enabled { cluster, is_tolerant })
 }
 
 async fn becomes_tolerant(context: &RequestContext) -> bool {

@@ -50,9 +50,13 @@ impl Race {
     pub fn check(&self, own: &RaceResult, other: &RaceResult) -> Result<(), Fault> {
         check_winners(own, other)?;
         // Nodes check their permission in this way, so the response must differ from a denial.
-        runtime().block_on(self.bucket.touch(&self.names()[0])).map_err(|why| {
-            Fault::Denied(format!("the service does not report that an object exists: {why}"))
-        })?;
+        match runtime().block_on(self.bucket.touch(&self.names()[0])) {
+            Err(Fault::Denied(why)) => {
+                let why = format!("the service does not report that an object exists: {why}");
+                return Err(Fault::Denied(why));
+            }
+            touched => touched?,
+        }
         // A witness lists only its first two objects.
         for limit in [2, RACES] {
             let number = |name: &str| name.rsplit('/').next()?.parse::<usize>().ok();

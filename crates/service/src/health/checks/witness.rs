@@ -7,7 +7,7 @@ use super::findings::{Findings, cause};
 use super::{Facts, Report};
 use api::answers::{Member, WitnessState};
 use api::findings::{self, Alarm, Kind};
-use api::health::Severity::{Advice, Failure};
+use api::health::Severity::Failure;
 use api::health::{WitnessEvidence, WitnessVote};
 
 const RECOVER: &str = "`mmapd recover`, which reads the witness's records too. An encrypted archive \
@@ -106,15 +106,15 @@ fn waits_for_witness(evidence: &WitnessEvidence) -> bool {
 fn explain_absence(id: u64, evidence: &WitnessEvidence, absent: u64) -> String {
     if waits_for_witness(evidence) {
         return format!(
-            "Node {id} reaches neither node {absent} nor the witness, so no write succeeds. Repair \
-             either of them."
+            "Node {id} does not reach node {absent}, and its requests to the witness fail, so no write \
+             succeeds. Repair either of them."
         );
     }
     let why = match evidence.vote {
         WitnessVote::Granted => "it is not fit to lead".into(),
         WitnessVote::OtherNode => format!(
-            "node {absent} has served alone, and may still do so if only the link is down. No other \
-             node can lead until it has caught up with that one"
+            "node {absent} has served alone, and may still do so if only the link is down, so run \
+             `mmapctl health` there first. No other node can lead until it has caught up with that one"
         ),
         WitnessVote::Restarted => {
             "it has restarted, and only the other node can prove that its disk is current".into()
@@ -145,7 +145,8 @@ fn explain_only_voter(id: u64, evidence: &WitnessEvidence) -> String {
     )
 }
 
-/// Explains why a serving pair tolerates no failure, unless another finding does.
+/// Explains why a serving pair tolerates no failure, unless another finding does. Such a pair is
+/// unhealthy, so that a script which waits for `health` does not stop the other node too early.
 pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
     let has_reported = |it: &Member| facts.observed().any(|(id, _)| id == it.id);
     if let Some(leader) = solo_leader(facts) {
@@ -155,7 +156,7 @@ pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
                 "Node {leader} serves alone, and each write waits for the witness. The cluster stops \
                  if either fails. {remedy}"
             );
-            found.add(Advice, for_pair(findings::SINGLE_VOTER), None, observed).command = command;
+            found.add(Failure, for_pair(findings::SINGLE_VOTER), None, observed).command = command;
         }
     } else if facts.leader().is_some()
         && facts.cluster().members.iter().filter(|it| it.voter).all(has_reported)
@@ -164,7 +165,7 @@ pub(super) fn check_tolerance(facts: &Facts, found: &mut Findings) {
     {
         let observed = "The witness cannot vote for both nodes yet, so the cluster may stop if one \
                         fails. That is normal for a few seconds after a restart or an election.";
-        found.add(Advice, for_pair(findings::TWO_VOTERS), None, observed);
+        found.add(Failure, for_pair(findings::TWO_VOTERS), None, observed);
     }
 }
 

@@ -73,7 +73,7 @@ fn a_pair_tolerates_a_failure_only_if_the_witness_would_vote_for_either_node() {
         |it| it.witness(2).id = "earlier".into(),
     ];
     for change in not_yet {
-        assert_eq!(paired(&["advice two-voters"], change), Some(0));
+        assert_eq!(paired(&["failure two-voters"], change), Some(0));
     }
     assert_eq!(paired(&["failure witness-failing@2"], |it| it.fail(2)), Some(0));
     assert_eq!(paired(&["failure no-space@2"], |it| it.raise(2, "no-space")), Some(0));
@@ -81,10 +81,10 @@ fn a_pair_tolerates_a_failure_only_if_the_witness_would_vote_for_either_node() {
 
 #[test]
 fn a_solo_leader_has_a_quorum_while_it_reaches_the_witness() {
-    let health = expect(&["failure member-unreachable@1", "advice single-voter"], Facts::solo);
+    let health = expect(&["failure single-voter", "failure member-unreachable@1"], Facts::solo);
     assert_eq!(health.tolerates, Some(0));
 
-    expect(&["advice single-voter: mmapctl member promote 2"], |it| {
+    expect(&["failure single-voter: mmapctl member promote 2"], |it| {
         it.pair().state = Some(WitnessState::Solo);
         it.local.members[1].voter = false;
     });
@@ -105,7 +105,7 @@ fn a_solo_leader_has_a_quorum_while_it_reaches_the_witness() {
         it.fail(2);
     });
     assert_eq!(failing.tolerates, None);
-    assert_says(&failing, "reaches neither node 1 nor the witness");
+    assert_says(&failing, "does not reach node 1, and its requests to the witness fail");
     assert_says(&failing, "Cause: access denied.");
 }
 
