@@ -45,6 +45,12 @@ impl Sim {
         self.keepers.fill(Keeper { since_us: self.now, ..Keeper::default() });
     }
 
+    /// The keepers let their leases expire, and send nothing any more.
+    pub(super) fn stop_keepers(&mut self) {
+        self.abandon_leases();
+        self.queue.retain(|due| !matches!(due.what, Happening::Keep { .. }));
+    }
+
     /// Sends the next request of a keeper: for a lease, for its renewal, or for the lock.
     pub(super) fn keep(&mut self, keeper: usize) -> Result<(), Violation> {
         if self.quiet {

@@ -240,6 +240,8 @@ impl Sim {
 
     /// No request fails, although two in a row take longer than a node's patience.
     fn slow_bucket_down(&mut self, leader: usize, partner: usize) -> Result<(), Violation> {
+        // A renewal will take longer than their leases last.
+        self.stop_keepers();
         self.pair.bucket.extra_delay_us = 1_200_000;
         self.run_without_failure(leader)?;
         self.take_down(partner, true);
