@@ -81,7 +81,7 @@ fn a_pair_tolerates_a_failure_only_if_the_witness_would_vote_for_either_node() {
 
 #[test]
 fn a_solo_leader_has_a_quorum_while_it_reaches_the_witness() {
-    let health = expect(&["failure single-voter", "failure member-unreachable@1"], Facts::solo);
+    let health = expect(&["failure member-unreachable@1", "failure single-voter"], Facts::solo);
     assert_eq!(health.tolerates, Some(0));
 
     expect(&["failure single-voter: mmapctl member promote 2"], |it| {
