@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use engine::Core;
 use engine::witness::{Holder, Last, NamedProcess, Record};
+use engine::{Core, WitnessStatus};
 use raft::Standing;
 use raft::types::{Index, Membership, Term};
 
@@ -53,6 +53,10 @@ impl Sim {
     /// The witness of the newest committed configuration.
     pub(super) fn sequence(&self) -> Option<&Sequence> {
         self.pair.bucket.sequences.get(&self.ruling().witness?)
+    }
+
+    pub(super) fn witness_status(&self, node: usize) -> Option<WitnessStatus> {
+        self.nodes[node].core.as_ref()?.witness_status()
     }
 
     fn running(&self, process: NamedProcess) -> Option<&Core<Wait>> {
@@ -206,8 +210,7 @@ impl Sim {
 
     fn check_tolerance(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.tolerant_leader() else { return Ok(()) };
-        let status = self.nodes[leader].core.as_ref().and_then(Core::witness_status);
-        let status = status.expect("it has reported");
+        let status = self.witness_status(leader).expect("it has reported");
         let bucket = &self.pair.bucket;
         let sequence = &bucket.sequences[&status.id];
         if sequence.is_destroyed || sequence.damaged_at_us.is_some() {

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use engine::witness::{self, Holder, Name, NamedProcess, READ_VALIDITY, Record, Segment};
-use engine::{Answer, Core, Event, Unavailable, WriteError};
+use engine::{Answer, Event, Unavailable, WriteError};
 use raft::Standing;
 
 use super::bucket::SimStore;
@@ -34,7 +34,7 @@ pub(super) const TRIALS: &[(&str, Trial)] = &[
     ("old images", Sim::return_with_old_image),
     ("lost witnesses", Sim::lose_witness),
     ("read-only followers", Sim::lose_write_permission),
-    ("slow buckets", Sim::slow_bucket_down),
+    ("slow buckets", Sim::slow_down_bucket),
     ("copied clusters", Sim::meet_copy),
     ("restarts without the bucket", Sim::restart_without_bucket),
     ("solo leaders without the bucket", Sim::lose_bucket_while_solo),
@@ -97,6 +97,20 @@ impl Sim {
         while !holds(self) {
             require(self.now < deadline, &format!("{what} takes over {} ms", limit_us / 1000))?;
             self.run_until(self.now + STEP_US)?;
+        }
+        Ok(())
+    }
+
+    fn holds_throughout(
+        &mut self,
+        length_us: u64,
+        violation: &str,
+        holds: impl Fn(&Self) -> bool,
+    ) -> Result<(), Violation> {
+        let end_us = self.now + length_us;
+        while self.now < end_us {
+            self.run_until(self.now + STEP_US)?;
+            require(holds(self), violation)?;
         }
         Ok(())
     }
@@ -229,42 +243,32 @@ impl Sim {
     fn lose_write_permission(&mut self, _: usize, partner: usize) -> Result<(), Violation> {
         self.pair.bucket.read_only = Some(partner);
         self.holds_within(11 * SECOND_US, "noticing", |sim| sim.tolerant_leader().is_none())?;
-        for _ in 0..12 {
-            self.run_until(self.now + SECOND_US)?;
-            require(self.tolerant_leader().is_none(), "a tolerance is reported")?;
-        }
+        self.holds_throughout(12 * SECOND_US, "a tolerance is reported", |sim| {
+            sim.tolerant_leader().is_none()
+        })?;
         self.serves_within(SECOND_US / 2)?;
         self.pair.bucket.read_only = None;
         self.tolerates_within(2 * SECOND_US)
     }
 
     /// No request fails, although two in a row take longer than a node's patience.
-    fn slow_bucket_down(&mut self, leader: usize, partner: usize) -> Result<(), Violation> {
-        // A renewal will take longer than their leases last.
+    fn slow_down_bucket(&mut self, leader: usize, partner: usize) -> Result<(), Violation> {
+        let has_no_failure =
+            |sim: &Self| sim.witness_status(leader).is_some_and(|it| it.failure.is_none());
+        // A renewal will take longer than the keepers' leases last.
         self.stop_keepers();
         self.pair.bucket.extra_delay_us = 1_200_000;
-        self.run_without_failure(leader)?;
+        self.holds_throughout(13 * SECOND_US, "a failure is reported", has_no_failure)?;
         self.take_down(partner, true);
         self.holds_within(12 * SECOND_US, "taking over", |sim| {
-            let status = sim.nodes[leader].core.as_ref().and_then(Core::witness_status);
-            status.is_some_and(|it| it.standing == Some(Standing::Solo))
+            sim.witness_status(leader).is_some_and(|it| it.standing == Some(Standing::Solo))
         })?;
         // The clients give up before a write has committed, so only the log shows that it does.
         let committed = self.committed;
-        self.run_without_failure(leader)?;
+        self.holds_throughout(13 * SECOND_US, "a failure is reported", has_no_failure)?;
         require(self.committed > committed, "nothing is committed")?;
         self.pair.bucket.extra_delay_us = 0;
         self.bring_back()
-    }
-
-    fn run_without_failure(&mut self, node: usize) -> Result<(), Violation> {
-        let end_us = self.now + 13 * SECOND_US;
-        while self.now < end_us {
-            self.run_until(self.now + STEP_US)?;
-            let status = self.nodes[node].core.as_ref().and_then(Core::witness_status);
-            require(status.is_some_and(|it| it.failure.is_none()), "a failure is reported")?;
-        }
-        Ok(())
     }
 
     /// A copy of both machines pairs, in a later term and with entries of its own.
