@@ -234,7 +234,7 @@ impl Bucket {
         Err(Fault::Denied(format!("cannot create {}/{name}: it exists", self.url)))
     }
 
-    /// Creates an empty object unless it exists. Even then, it needs the permission to create objects.
+    /// Creates an empty object unless it exists. Fails without write access, even if it exists.
     pub(crate) async fn touch(&self, name: &str) -> Result<(), Fault> {
         self.try_put_new(name, &Bytes::new()).await.map(drop)
     }

@@ -263,7 +263,7 @@ impl Raft {
     }
 
     /// Whether the leader has heard from node `id` within the last election timeout. A new leader
-    /// assumes so at first, except of a partner that it has taken over from.
+    /// assumes that it has, but a solo leader waits for its partner's first response.
     #[must_use]
     pub fn is_heard(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };

@@ -49,7 +49,7 @@ impl Race {
     /// Checks the results of both nodes, and the listing afterwards.
     pub fn check(&self, own: &RaceResult, other: &RaceResult) -> Result<(), Fault> {
         check_winners(own, other)?;
-        // Nodes check their permission in this way, so the response must differ from a denial.
+        // Nodes check their write access with `touch`, so "it exists" must differ from "access denied".
         match runtime().block_on(self.bucket.touch(&self.names()[0])) {
             Err(Fault::Denied(why)) => {
                 let why = format!("the service does not report that an object exists: {why}");

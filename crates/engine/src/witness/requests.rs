@@ -33,7 +33,7 @@ pub trait Store {
     /// Creates an object atomically and durably, and fails if it exists. It sends at most one request,
     /// because a repeated one could recreate a marker after the bucket was emptied.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), String>;
-    /// Creates an empty object unless it exists. Even then, it needs the permission to create objects.
+    /// Creates an empty object unless it exists. Fails without write access, even if it exists.
     async fn touch(&self, name: &str) -> Result<(), String>;
     /// `None` if the object does not exist.
     async fn get(&self, name: &str) -> Result<Option<Bytes>, String>;
@@ -71,8 +71,8 @@ pub(crate) enum Request {
     Begin { record: Record },
     /// Finds out whether this process may create objects.
     Test { process: u64 },
-    /// Finds out whether this node still has the permission to. Unlike a test, it adds no object or
-    /// version to the store after the first time, so it can be frequent.
+    /// Finds out whether this node still has write access. Unlike `Test`, it stores an object only the
+    /// first time, so frequent checks accumulate no objects or versions.
     CheckPermission { node: NodeId },
 }
 

@@ -25,14 +25,14 @@ const SECOND_US: u64 = 1_000_000;
 const READ_INTERVAL_US: u64 = 10 * SECOND_US;
 /// The interval while a node that does not lead finds the witness lost, or not yet begun.
 const LOST_INTERVAL_US: u64 = SECOND_US;
-/// A node that may not write cannot take over, so it must find that out as soon as that it may not read.
+/// A takeover needs write access too, so a node checks it as often as it reads.
 const PERMISSION_INTERVAL_US: u64 = READ_INTERVAL_US;
-/// The longest interval between two writes. Only they show that the store also accepts new objects.
+/// The longest interval between two new objects. A permission check may not reveal an exhausted quota.
 const WRITE_INTERVAL_US: u64 = 3600 * SECOND_US;
 /// For how long a node waits for a witness that fails or is silent, before it does without.
 const PATIENCE_US: u64 = 2 * SECOND_US;
-/// A job has up to three requests, and the store fails each that makes no progress for 2 s. So a younger
-/// job may merely be slow.
+/// A job that is pending for this long counts as a failure. On a slow store that works, each of its
+/// three requests can take up to 2 s.
 const SILENCE_US: u64 = 3 * PATIENCE_US;
 const SILENT: &str = "the store does not respond";
 
