@@ -17,12 +17,18 @@ use super::rejection::{NODE, head_refusal, is_proxy_outage, refusal};
 use super::token::Token;
 use super::transport::{Client, url_without_user};
 use api::headers::{CROWDED, IF_CLUSTER, UNLESS_CLUSTER};
+use api::show_duration;
 
 /// How much longer than the server the client waits. So the server times out first, and can report
 /// the outcome.
 const GRACE: Duration = Duration::from_secs(1);
 /// The slowest transfer of a body that the client accepts, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 256 << 10;
+
+/// The part of `time` that a node may use, so that its response still arrives within `time`.
+pub(super) fn with_margin(time: Duration) -> Duration {
+    time - GRACE.min(time / 5)
+}
 
 #[derive(Debug)]
 pub(super) struct FailedAttempt {
@@ -48,7 +54,7 @@ impl Client {
         let node = self.endpoints().current();
         let call = Call::of_node(Method::GET, path, Kind::Read);
         let limit = self.inner.settings.timeout.min(self.timeout.unwrap_or(Duration::MAX));
-        let request = self.request(&call, node).await?.timeout(limit);
+        let request = self.request(&call, node, None).await?.timeout(limit);
         let failed = |error: reqwest::Error| failure(self.endpoints().url(node), &error);
         let response = request.send().await.map_err(failed)?;
         let status = response.status().as_u16();
@@ -56,17 +62,19 @@ impl Client {
         Ok((status, String::from_utf8_lossy(&body).into_owned()))
     }
 
-    /// Makes one attempt. If the credentials are rejected and have changed, repeats it once.
+    /// Makes one attempt. If the credentials are rejected and have changed, repeats it once. The node is
+    /// asked to respond before `cutoff`, at which the caller interrupts the attempt.
     pub(super) async fn attempt(
         &self,
         call: &Call,
         node: usize,
         whole: bool,
+        cutoff: Option<Instant>,
     ) -> Result<Answer, FailedAttempt> {
         let start = std::time::Instant::now();
-        match self.exchange(call, node, whole).await {
+        match self.exchange(call, node, whole, cutoff).await {
             Err(failed) if self.has_newer_credentials(&failed.error, start) => {
-                self.exchange(call, node, whole).await
+                self.exchange(call, node, whole, cutoff).await
             }
             result => result,
         }
@@ -99,10 +107,11 @@ impl Client {
         call: &Call,
         node: usize,
         whole: bool,
+        cutoff: Option<Instant>,
     ) -> Result<Answer, FailedAttempt> {
         self.find_only_node().await?;
         let settings = &self.inner.settings;
-        let request = self.request(call, node).await?;
+        let request = self.request(call, node, cutoff).await?;
         let url = &url_without_user(self.endpoints().url(node));
         let response_timeout = settings.response_timeout.max(settings.timeout + GRACE);
         let response_timeout =
@@ -186,11 +195,26 @@ impl Client {
     }
 
     /// Builds a request with the current credentials.
-    async fn request(&self, call: &Call, node: usize) -> Result<RequestBuilder, Error> {
+    async fn request(
+        &self,
+        call: &Call,
+        node: usize,
+        cutoff: Option<Instant>,
+    ) -> Result<RequestBuilder, Error> {
         let settings = &self.inner.settings;
         let url = self.endpoints().url(node);
         let http = self.inner.pools.get(settings, self.endpoints())?;
-        let mut request = http.request(call.method.clone(), format!("{url}{}", call.path));
+        let mut target = format!("{url}{}", call.path);
+        if call.timed {
+            let left =
+                cutoff.map(|at| with_margin((at - Instant::now()).saturating_sub(call.wait)));
+            let timeout =
+                call.attempt.into_iter().chain(left).fold(settings.timeout, Duration::min);
+            target.push(if call.path.contains('?') { '&' } else { '?' });
+            target.push_str("timeout=");
+            target.push_str(&show_duration(timeout.max(Duration::from_millis(1))));
+        }
+        let mut request = http.request(call.method.clone(), target);
         for (name, value) in &call.headers {
             // Names of locks and keys are escaped. An invalid value can only come from the caller.
             request = request.header(*name, value.as_str());
@@ -202,8 +226,9 @@ impl Client {
                 let why = format!("the token {source} failed: {why}");
                 ConnectFailure::Other.at(&url_without_user(url), &why)
             };
-            let token =
-                timeout(settings.timeout, token.get()).await.map_err(|_| failed("timed out"))?;
+            let token = timeout(settings.within_deadline(settings.timeout), token.get())
+                .await
+                .map_err(|_| failed("timed out"))?;
             request = request
                 .header("authorization", format!("Bearer {}", token.map_err(|why| failed(&why))?));
         }
@@ -223,7 +248,7 @@ impl Client {
         let [url] = &settings.endpoints[..] else { return Ok(()) };
         let parsed = reqwest::Url::parse(url).ok();
         let Some(host) = parsed.as_ref().and_then(reqwest::Url::host_str) else { return Ok(()) };
-        let found = timeout(settings.deadline, Names::shared().addresses(host)).await;
+        let found = timeout(with_margin(settings.deadline), Names::shared().addresses(host)).await;
         let url = url_without_user(url);
         let failed = |why: &str| ConnectFailure::Other.at(&url, why);
         let found = found.map_err(|_| failed("no DNS server responds"))?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::attempt::with_margin;
 use super::error::Error;
 use super::reload::Reloaded;
 use super::tls::{Identity, TlsSettings, parse_authorities};
@@ -64,6 +65,11 @@ impl Client {
 }
 
 impl Builder {
+    /// Shortens a step's timeout, so that the step reports its own failure before the deadline.
+    pub(super) fn within_deadline(&self, timeout: Duration) -> Duration {
+        if self.deadline.is_zero() { timeout } else { timeout.min(with_margin(self.deadline)) }
+    }
+
     /// Sets how long one attempt may take. The server gets the same limit (`timeout=`). The
     /// default is 5 s. Bodies add about 4 s for each MiB. A streamed body has no limit as long as
     /// bytes arrive; see [`Builder::idle_timeout`].
@@ -81,7 +87,9 @@ impl Builder {
         self
     }
 
-    /// Sets the time after which the client makes no new attempt. The default is 30 s.
+    /// Sets the time after which a request fails, even during an attempt. The default is 30 s. It does not
+    /// count a requested wait or the queue for a connection, and does not interrupt a stream. Zero allows one
+    /// whole attempt.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;

@@ -81,7 +81,7 @@ impl Increment {
         self
     }
 
-    /// If the increment creates the key, deletes it after this time.
+    /// Deletes the key after this time, unless it already has a TTL or a lease.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.body.ttl = Some(ttl.into());

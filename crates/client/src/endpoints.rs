@@ -4,11 +4,15 @@
 //! fail together thus cause only one switch.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// How often consecutive timeouts double [`Endpoints::backoff`].
 const DOUBLINGS_MAX: u32 = 3;
+/// An attempt that is cancelled sooner says nothing about its node.
+const SUSPICIOUS_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Endpoints {
@@ -25,9 +29,37 @@ struct Endpoint {
     url: String,
     has_worked: AtomicBool,
     was_crowded: AtomicBool,
+    responses: AtomicUsize,
     /// Its timeouts since the last success at any endpoint.
     timeouts: AtomicU32,
     hangs: watch::Sender<()>,
+}
+
+/// Notices that an attempt is cancelled, as by a caller's own timeout. If the node has been silent meanwhile,
+/// later requests go to the next one. That is weak evidence, so watches and other requests stay.
+pub(super) struct OpenAttempt<'a> {
+    endpoints: &'a Endpoints,
+    node: usize,
+    start: Instant,
+    responses: usize,
+    is_finished: bool,
+}
+
+impl OpenAttempt<'_> {
+    pub(super) fn finish(mut self) {
+        self.is_finished = true;
+    }
+}
+
+impl Drop for OpenAttempt<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished
+            && self.start.elapsed() >= SUSPICIOUS_WAIT
+            && self.endpoints.get(self.node).responses.load(Ordering::Relaxed) == self.responses
+        {
+            self.endpoints.switch_from(self.node);
+        }
+    }
 }
 
 impl Endpoints {
@@ -103,6 +135,12 @@ impl Endpoints {
 
     pub(super) fn record_response(&self, node: usize) {
         self.get(node).has_worked.store(true, Ordering::Relaxed);
+        self.get(node).responses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn begin_attempt(&self, node: usize) -> OpenAttempt<'_> {
+        let responses = self.get(node).responses.load(Ordering::Relaxed);
+        OpenAttempt { endpoints: self, node, start: Instant::now(), responses, is_finished: false }
     }
 
     /// Makes requests and watches leave a node that has timed out, if there is another one.

@@ -9,12 +9,14 @@ use tokio::time::Instant;
 use super::clock;
 use super::error::{Error, OTHER_CLUSTER};
 use super::eviction::HeldLock;
-use super::locks::{Lock, LockOptions, TTL};
-use super::session::{Session, trusted};
+use super::keys::none_if_missing;
+use super::locks::{Acquired, Lock, LockOptions, TTL, Wanted};
+use super::session::{NewLease, Session, trusted};
 use super::task::{Task, locked};
 use super::transport::Client;
+use super::types::Entry;
 
-/// Further options for [`Client::hold_with`]. They cannot be combined with [`LockOptions::lease`].
+/// Further options for [`Client::hold_with`]. Only `any` can be combined with [`LockOptions::lease`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct HoldOptions {
@@ -24,6 +26,10 @@ pub struct HoldOptions {
     /// clients then wait for this one instead of getting an error. It
     /// needs read and write permission on `NAME/`, where every key must have a lease.
     pub etcd: Option<Bytes>,
+    /// Takes the name as a prefix, and locks the first key with it that nobody has locked; see
+    /// [`LockGuard::entry`]. So the keys can be the jobs of a queue, or the slots of a semaphore. It needs
+    /// read and lock permission on the prefix, and cannot be combined with `etcd`.
+    pub any: bool,
 }
 
 /// When the work under a lock must end unless the lease is renewed, by [`clock::now`].
@@ -46,6 +52,9 @@ pub struct LockGuard {
     evicted: watch::Receiver<bool>,
     /// Renews the lease, unless the caller has given one.
     session: Option<Session>,
+    /// The lease was created for the lock, so it ends with the lock's release.
+    has_own_lease: bool,
+    entry: Option<Entry>,
     is_released: bool,
 }
 
@@ -94,6 +103,12 @@ impl Client {
         if how.lease.is_some() && (options.etcd.is_some() || !options.grace.is_zero()) {
             return Err(Error::Invalid("`grace` and `etcd` cannot use an existing lease".into()));
         }
+        if options.any && options.etcd.is_some() {
+            return Err(Error::Invalid("`any` cannot be combined with `etcd`".into()));
+        }
+        if options.any {
+            return self.hold_any(name.as_ref(), how, options).await;
+        }
         let start = Instant::now();
         let left = || how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
         loop {
@@ -122,6 +137,83 @@ impl Client {
         }
     }
 
+    /// Only a caller that must wait needs a session first.
+    async fn hold_any(
+        &self,
+        prefix: &[u8],
+        how: &LockOptions,
+        options: &HoldOptions,
+    ) -> Result<LockGuard, Error> {
+        let start = Instant::now();
+        let left = || how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
+        let mut needs_session = how.lease.is_some();
+        loop {
+            let guard = if needs_session {
+                self.acquire_guard(prefix, &LockOptions { wait: left(), ..how.clone() }, options)
+                    .await?
+            } else {
+                match self.hold_free_key(prefix, how, options.grace).await {
+                    Ok(Some(guard)) => guard,
+                    Err(error)
+                        if !error.is("conflict") || how.wait.is_none_or(|wait| wait.is_zero()) =>
+                    {
+                        return Err(error);
+                    }
+                    Ok(None) | Err(_) => {
+                        needs_session = true;
+                        continue;
+                    }
+                }
+            };
+            if guard.entry.is_some() {
+                return Ok(guard);
+            }
+            // The key was deleted after the grant.
+            guard.release().await?;
+        }
+    }
+
+    /// Locks a key with one request, which also creates the lease. `None`: the response came so late that the
+    /// lease had expired.
+    async fn hold_free_key(
+        &self,
+        prefix: &[u8],
+        how: &LockOptions,
+        grace: Duration,
+    ) -> Result<Option<LockGuard>, Error> {
+        let ttl = how.ttl.unwrap_or(TTL);
+        let since = clock::now();
+        let request = LockOptions { ttl: Some(ttl + grace), wait: None, ..how.clone() };
+        let acquired = self.lock_with_origin(prefix, &request, Wanted::AnyKey).await?;
+        let lease = NewLease { id: acquired.lock.lease, origin: acquired.origin.clone(), since };
+        let Some(session) = none_if_missing(self.adopt(lease, ttl, grace).await)? else {
+            return Ok(None);
+        };
+        let mut guard = self.guard(acquired, Some(session), ttl);
+        guard.has_own_lease = true;
+        Ok(Some(guard))
+    }
+
+    fn guard(&self, acquired: Acquired, session: Option<Session>, ttl: Duration) -> LockGuard {
+        let Acquired { lock, origin, entry } = acquired;
+        let valid_until = match &session {
+            Some(session) => Some(session.until.clone()),
+            None => locked(&self.inner.sessions).get(&lock.lease).cloned(),
+        };
+        let held =
+            HeldLock { client: self.without_deadline(), lock, origin, valid_until, etcd_key: None };
+        let (monitor, evicted) = monitor(&held, ttl);
+        LockGuard {
+            held,
+            monitor,
+            evicted,
+            session,
+            has_own_lease: false,
+            entry,
+            is_released: false,
+        }
+    }
+
     async fn acquire_guard(
         &self,
         name: &[u8],
@@ -130,6 +222,11 @@ impl Client {
     ) -> Result<LockGuard, Error> {
         let start = Instant::now();
         let ttl = how.ttl.unwrap_or(TTL);
+        let wanted = match options {
+            HoldOptions { any: true, .. } => Wanted::AnyKey,
+            HoldOptions { etcd: Some(_), .. } => Wanted::NameWithEtcd,
+            HoldOptions { .. } => Wanted::Name,
+        };
         let left = || how.wait.map(|wait| wait.saturating_sub(start.elapsed()));
         loop {
             let session = match how.lease {
@@ -137,21 +234,16 @@ impl Client {
                 None => Some(self.session_with_grace(ttl, options.grace).await?),
             };
             let lease = how.lease.or(session.as_ref().map(Session::lease));
-            let valid_until = lease.and_then(|id| locked(&self.inner.sessions).get(&id).cloned());
             // The session may have waited for the end of an outage.
             let request = LockOptions { lease, wait: left(), ..how.clone() };
-            let lock = self.lock_with_origin(name, &request, options.etcd.is_some()).await;
+            let lock = self.lock_with_origin(name, &request, wanted).await;
             // An outage during the wait can end the session. Then queue again with a new one.
             let is_replaced = lock.as_ref().is_err_and(|it| it.is(OTHER_CLUSTER));
             let is_lost = session.as_ref().is_some_and(|it| is_replaced || !it.is_alive());
             let is_answered =
                 lock.as_ref().err().is_none_or(|it| it.is("conflict") || it.is("not-found"));
             if !(is_lost && is_answered && left().is_some_and(|wait| !wait.is_zero())) {
-                let (lock, origin) = lock?;
-                let client = self.without_deadline();
-                let held = HeldLock { client, lock, origin, valid_until, etcd_key: None };
-                let (monitor, evicted) = monitor(&held, ttl);
-                return Ok(LockGuard { held, monitor, evicted, session, is_released: false });
+                return Ok(self.guard(lock?, session, ttl));
             }
         }
     }
@@ -167,6 +259,12 @@ impl LockGuard {
     #[must_use]
     pub fn lock(&self) -> &Lock {
         &self.held.lock
+    }
+
+    /// The key that [`HoldOptions::any`] has locked, as it was read after the grant.
+    #[must_use]
+    pub fn entry(&self) -> Option<&Entry> {
+        self.entry.as_ref()
     }
 
     /// Returns a client whose writes happen only while this lock is held; see [`Client::fenced`].
@@ -220,8 +318,10 @@ impl LockGuard {
         self.monitor = None;
         let was_held = self.held.unlock().await?;
         self.is_released = true;
-        if let Some(session) = self.session.take() {
-            session.end().await?;
+        match self.session.take() {
+            Some(session) if was_held && self.has_own_lease => session.forget(),
+            Some(session) => session.end().await?,
+            None => {}
         }
         Ok(was_held)
     }

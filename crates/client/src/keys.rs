@@ -15,7 +15,7 @@ use super::path;
 use super::transport::Client;
 use super::types::{Consistency, Deleted, Entry, Touched, Written};
 use api::requests::Patch;
-use api::show_duration;
+use api::{answers, show_duration};
 
 /// The future behind `.await` on a request.
 pub(super) type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
@@ -339,6 +339,13 @@ impl Put {
         self
     }
 
+    /// Keeps the key's TTL or lease. The write fails with `not-found` if the key does not exist.
+    #[must_use]
+    pub fn keep_lifetime(mut self) -> Self {
+        self.call = self.call.query("keep_lifetime", "true");
+        self
+    }
+
     /// Returns the previous value.
     #[must_use]
     pub fn with_prev(mut self) -> Self {
@@ -380,3 +387,15 @@ pub struct Touch {
 }
 
 conditions!(Touch, Touched, |_| None);
+
+impl Touch {
+    /// Sends the request, and returns the key with its value; `None`: the key does not exist. This needs the
+    /// permission `read` too.
+    pub async fn prev(self) -> Result<Option<Entry>, Error> {
+        let call = self.call.query("prev", "true");
+        let touched = none_if_missing(self.client.json::<answers::Touched>(call).await)?;
+        let mut entry = touched.and_then(|it| it.prev).map(Entry::try_from).transpose()?;
+        self.client.scope.strip_entries(&mut entry);
+        Ok(entry)
+    }
+}

@@ -14,7 +14,7 @@ use super::keys::none_if_missing;
 use super::origin::{ClusterId, Grant, Use};
 use super::path;
 use super::transport::{Client, WAIT_MAX};
-use super::types::bytes_of;
+use super::types::{Entry, bytes_of};
 use api::answers::{self, LockHeld, LockPage};
 use api::headers::ETCD_QUEUE;
 use api::requests::LockRequest;
@@ -130,6 +130,25 @@ pub struct LockOptions {
     pub owner: Option<String>,
 }
 
+/// What a request asks for, apart from its [`LockOptions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wanted {
+    Name,
+    /// The caller will also join etcd's queue of that name.
+    NameWithEtcd,
+    /// The first free key with the name as its prefix.
+    AnyKey,
+}
+
+/// A lock, with the other parts of its response.
+#[derive(Debug)]
+pub(super) struct Acquired {
+    pub(super) lock: Lock,
+    pub(super) origin: Option<ClusterId>,
+    /// For [`Wanted::AnyKey`], unless the key is gone.
+    pub(super) entry: Option<Entry>,
+}
+
 /// What all requests for one acquisition have in common.
 #[derive(Clone, Copy)]
 struct Target<'a> {
@@ -137,17 +156,16 @@ struct Target<'a> {
     name: &'a [u8],
     /// The cluster that granted the lease.
     origin: Option<&'a ClusterId>,
-    /// The caller will also join etcd's queue.
-    etcd: bool,
+    wanted: Wanted,
 }
 
 fn request(target: Target<'_>, how: &LockOptions, stay_queued: bool) -> Call {
-    let Target { name, origin, etcd } = target;
+    let Target { name, origin, wanted } = target;
     let ttl = how.lease.is_none().then(|| how.ttl.unwrap_or(TTL).into());
     let (lease, owner, wait) = (how.lease, how.owner.clone(), how.wait.map(Into::into));
-    let body = LockRequest { ttl, lease, owner, wait, stay_queued };
+    let body = LockRequest { ttl, lease, owner, wait, stay_queued, any: wanted == Wanted::AnyKey };
     let mut call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
-    if etcd {
+    if wanted == Wanted::NameWithEtcd {
         call = call.header(ETCD_QUEUE, "true");
     }
     let wait = how.wait.unwrap_or_default().min(WAIT_MAX);
@@ -169,7 +187,9 @@ impl Drop for Cancelled<'_> {
         let client = self.client.without_timeout();
         self.client.give_back(std::mem::take(&mut self.place), async move {
             // If this fails, the queue position is released when its lease expires.
-            if let Ok((lock, origin)) = client.send_lock(again.for_latest_place()).await {
+            if let Ok(Acquired { lock, origin, .. }) =
+                client.send_lock(again.for_latest_place()).await
+            {
                 drop(client.unlock_at(&lock, origin).await);
             }
         });
@@ -199,18 +219,19 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `conflict` if another client holds the lock.
     pub async fn lock(&self, name: impl AsRef<[u8]>, how: &LockOptions) -> Result<Lock, Error> {
-        self.lock_with_origin(name.as_ref(), how, false).await.map(|(lock, _)| lock)
+        self.lock_with_origin(name.as_ref(), how, Wanted::Name).await.map(|it| it.lock)
     }
 
     pub(super) async fn lock_with_origin(
         &self,
         name: &[u8],
         how: &LockOptions,
-        etcd: bool,
-    ) -> Result<(Lock, Option<ClusterId>), Error> {
-        let name = &self.scope.nonempty(name);
+        wanted: Wanted,
+    ) -> Result<Acquired, Error> {
+        let is_prefix = wanted == Wanted::AnyKey;
+        let name = &if is_prefix { self.scope.full(name) } else { self.scope.nonempty(name) };
         let origin = how.lease.and_then(|id| self.lease_origin(id));
-        let target = Target { name, origin: origin.as_ref(), etcd };
+        let target = Target { name, origin: origin.as_ref(), wanted };
         let mut call = self.named(request(target, how, false));
         call.queue_key = call.has_header("idempotency-key").then(QueueKey::default);
         let place = format!("{} {:?}", call.path, how.lease);
@@ -257,14 +278,17 @@ impl Client {
         answer
     }
 
-    async fn send_lock(&self, call: Call) -> Result<(Lock, Option<ClusterId>), Error> {
+    async fn send_lock(&self, call: Call) -> Result<Acquired, Error> {
         let answer = self.answer(call).await?;
-        let mut lock: Lock = answer.read()?;
+        let mut held: LockHeld = answer.read()?;
+        let mut entry = held.entry.take().flatten().map(Entry::try_from).transpose()?;
+        self.scope.strip_entries(&mut entry);
+        let mut lock = Lock::try_from(held)?;
         self.scope.strip(&mut lock.name);
         for grant in [Grant::Lease(lock.lease), self.lock_grant(&lock.name, lock.token)] {
             self.clusters().remember(grant, answer.cluster.as_ref());
         }
-        Ok((lock, answer.cluster))
+        Ok(Acquired { lock, origin: answer.cluster, entry })
     }
 
     /// Waits for a lock with a series of requests, which share the lease's place in the queue.
@@ -273,7 +297,7 @@ impl Client {
         target: Target<'_>,
         how: &LockOptions,
         wait: Duration,
-    ) -> Result<(Lock, Option<ClusterId>), Error> {
+    ) -> Result<Acquired, Error> {
         let start = Instant::now();
         let mut grace = Grace::default();
         loop {

@@ -48,7 +48,8 @@ impl Pools {
         let mut pools = locked(&self.0);
         let files = settings.tls.files();
         let node = endpoints.current();
-        let connect_timeout = settings.timeout.min(CONNECT_TIMEOUT * endpoints.backoff(node));
+        let connect_timeout = settings
+            .within_deadline(settings.timeout.min(CONNECT_TIMEOUT * endpoints.backoff(node)));
         if let Some(pool) = pools.get_mut(&id).filter(|pool| pool.files == files)
             && (pool.node == node || pool.connect_timeout == connect_timeout)
         {

@@ -11,12 +11,14 @@ use super::connect;
 use super::error::{Error, OTHER_CLUSTER, Outcome};
 use super::random::jittered;
 use super::rejection::keep_unknown_outcome;
-use super::transport::Client;
+use super::transport::{Client, url_without_user};
 
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Times the backoff factor, the longest pause before an endpoint that has timed out is tried again.
 const TIMEOUT_PAUSE: Duration = Duration::from_millis(250);
+/// A retry needs this much time, or a fifth of a short deadline. An interrupted write has an unknown outcome.
+const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Runs `work`, at most until `limit`.
 async fn until<T>(limit: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
@@ -34,6 +36,8 @@ pub(super) struct Retries<'a> {
     whole: bool,
     /// The end of [`Client::with_timeout`], which also interrupts an attempt.
     limit: Option<Instant>,
+    /// The deadline, unless the request is a stream or gets one whole attempt.
+    cutoff: Option<Instant>,
     /// Whether an attempt may have been applied.
     unknown: bool,
 }
@@ -43,7 +47,7 @@ impl<'a> Retries<'a> {
         let now = Instant::now();
         let limit = client.timeout.and_then(|it| now.checked_add(it.saturating_add(call.wait)));
         let bypasses_queue = call.urgent || !whole || !call.wait.is_zero();
-        let retries = Self { client, call, whole, limit, unknown: false };
+        let retries = Self { client, call, whole, limit, cutoff: None, unknown: false };
         if bypasses_queue {
             return retries.run(now).await;
         }
@@ -64,6 +68,9 @@ impl<'a> Retries<'a> {
         let endpoints = self.client.endpoints();
         let deadline = self.client.deadline.unwrap_or(settings.deadline);
         let mut end = start + settings.connect_deadline.min(deadline);
+        if self.whole && !deadline.is_zero() {
+            self.cutoff = Some(start + deadline + self.call.wait);
+        }
         let mut warn_at = self.client.deadline.map(|_| start + settings.deadline);
         let mut pause = settings.pause;
         let mut attempt = 0;
@@ -73,6 +80,7 @@ impl<'a> Retries<'a> {
         let last = loop {
             attempt += 1;
             let mut node = endpoints.current();
+            let attempt_start = Instant::now();
             let result = self.attempt_at_origin(&mut node).await;
             let endpoint = node % endpoints.count();
             let error = match result {
@@ -114,7 +122,14 @@ impl<'a> Retries<'a> {
             if rest > Duration::ZERO {
                 pause = (pause * 2).min(PAUSE_MAX);
             }
-            let left = end.min(self.limit.unwrap_or(end)) - Instant::now();
+            let mut needed = RETRY_TIME_MIN.min(deadline / 5);
+            if let Error::Unreachable(_) = error {
+                // Connecting may take as long again.
+                needed += attempt_start.elapsed();
+            }
+            let latest = self.cutoff.map(|cutoff| cutoff - needed);
+            let left =
+                self.limit.into_iter().chain(latest).fold(end, Instant::min) - Instant::now();
             if rest >= left {
                 break error;
             }
@@ -145,14 +160,24 @@ impl<'a> Retries<'a> {
     }
 
     async fn attempt(&mut self, node: usize) -> Result<Answer, FailedAttempt> {
+        let endpoints = self.client.endpoints();
+        // A slow stream or a requested wait says nothing about the node.
+        let open = (self.whole && self.call.wait.is_zero()).then(|| endpoints.begin_attempt(node));
         // Boxed, so that queued requests need little memory.
-        let attempt = Box::pin(self.client.attempt(&self.call, node, self.whole));
-        let result = until(self.limit, attempt).await.unwrap_or_else(|| {
-            if self.call.wait.is_zero() {
-                self.client.endpoints().record_hang(node);
+        let attempt = Box::pin(self.client.attempt(&self.call, node, self.whole, self.cutoff));
+        let end = self.limit.into_iter().chain(self.cutoff).min();
+        let result = if let Some(result) = until(end, attempt).await {
+            if let Some(open) = open {
+                open.finish();
             }
-            Err(Error::Broken("the request timed out".into()).into())
-        });
+            result
+        } else {
+            if end == self.limit && self.call.wait.is_zero() {
+                endpoints.record_hang(node);
+            }
+            let url = url_without_user(endpoints.url(node));
+            Err(Error::Broken(format!("{url} did not respond in time")).into())
+        };
         self.unknown |= result.as_ref().is_err_and(|it| it.error.outcome() == Outcome::Unknown);
         result
     }
@@ -173,7 +198,11 @@ impl<'a> Retries<'a> {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
             };
-            if cluster.is_some_and(|it| it.continues(&origin.cluster)) || !self.may_retry(&error) {
+            let is_late = self.cutoff.is_some_and(|cutoff| cutoff <= Instant::now());
+            if cluster.is_some_and(|it| it.continues(&origin.cluster))
+                || !self.may_retry(&error)
+                || is_late
+            {
                 return Err(error);
             }
         }

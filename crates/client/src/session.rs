@@ -60,11 +60,31 @@ impl Client {
         ttl: Duration,
         grace: Duration,
     ) -> Result<Session, Error> {
+        let client = self.clone();
+        self.start_session(async move { create(&client, ttl, grace).await }, ttl, grace).await
+    }
+
+    /// Starts a session with a lease of `ttl + grace` that another request has created.
+    pub(super) async fn adopt(
+        &self,
+        lease: NewLease,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Session, Error> {
+        self.start_session(std::future::ready(Ok(lease)), ttl, grace).await
+    }
+
+    async fn start_session(
+        &self,
+        lease: impl Future<Output = Result<NewLease, Error>> + Send + 'static,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<Session, Error> {
         let (sender, session) = oneshot::channel();
         let creating = self.release("a new session".into());
         let client = self.clone();
         tokio::spawn(async move {
-            match create(&client, ttl, grace).await {
+            match async { lease.await?.confirm(&client, ttl, grace).await }.await {
                 Ok((lease, origin, until)) => {
                     let (valid_until, until) = watch::channel(until);
                     locked(&client.inner.sessions).insert(lease, until.clone());
@@ -97,21 +117,37 @@ pub(super) fn trusted(ttl: Duration) -> Duration {
     ttl - ttl / 20
 }
 
-/// Creates a lease. Returns its ID, its origin, and until when it is valid.
-async fn create(
-    client: &Client,
-    ttl: Duration,
-    grace: Duration,
-) -> Result<(u64, Option<ClusterId>, Duration), Error> {
+/// A lease that was just created.
+#[derive(Debug)]
+pub(super) struct NewLease {
+    pub(super) id: u64,
+    pub(super) origin: Option<ClusterId>,
+    /// When the first attempt began. Any attempt may have created the lease, so its lifetime counts from then.
+    pub(super) since: Duration,
+}
+
+async fn create(client: &Client, ttl: Duration, grace: Duration) -> Result<NewLease, Error> {
     let attempt = Some(client.share_of(ttl));
-    // Any attempt may have created the lease, so count its lifetime from the first one.
     let since = clock::now();
     let (lease, origin) = client.send_grant(Call { attempt, ..grant(ttl + grace, None) }).await?;
-    if clock::now() < since + ttl / 3 {
-        return Ok((lease.id, origin, since + trusted(ttl + grace)));
+    Ok(NewLease { id: lease.id, origin, since })
+}
+
+impl NewLease {
+    /// Renews the lease if that is due already. Returns its ID, its origin, and until when it is valid.
+    async fn confirm(
+        self,
+        client: &Client,
+        ttl: Duration,
+        grace: Duration,
+    ) -> Result<(u64, Option<ClusterId>, Duration), Error> {
+        let Self { id, origin, mut since } = self;
+        if clock::now() >= since + ttl / 3 {
+            let attempt = Some(client.share_of(ttl));
+            since = client.answer(Call { attempt, ..keep_alive(id, origin.clone()) }).await?.asked;
+        }
+        Ok((id, origin, since + trusted(ttl + grace)))
     }
-    let renewed = client.answer(Call { attempt, ..keep_alive(lease.id, origin.clone()) }).await?;
-    Ok((lease.id, origin, renewed.asked + trusted(ttl + grace)))
 }
 
 /// What a session shares with its task.
@@ -137,7 +173,7 @@ struct End {
 pub struct Session {
     client: Client,
     lease: u64,
-    until: ValidUntil,
+    pub(super) until: ValidUntil,
     pub(super) renewal: Renewal,
     end: Option<oneshot::Sender<End>>,
 }
@@ -169,6 +205,11 @@ impl Session {
         let (sender, answer) = oneshot::channel();
         self.send_end(Some(sender));
         answer.await.map_err(|_| Error::Broken("the runtime stopped".into()))?
+    }
+
+    /// Ends a session whose lease is known to be revoked.
+    pub(super) fn forget(mut self) {
+        self.end = None;
     }
 
     fn send_end(&mut self, answer: Option<oneshot::Sender<Result<(), Error>>>) {
@@ -210,7 +251,7 @@ async fn keep(
     {
         entry.remove();
     }
-    // A session always sends `End`, even when it is dropped.
+    // A session sends `End` even when it is dropped, unless its lease is gone.
     let Ok(End { answer, release }) = end else { return };
     let ended = none_if_missing(client.json::<Deleted>(revoke(lease, origin)).await).map(drop);
     if let Some(answer) = answer {

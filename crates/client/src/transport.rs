@@ -18,7 +18,6 @@ use super::retries::Retries;
 use super::scope::Scope;
 use super::session::Sessions;
 use super::types::fence;
-use api::show_duration;
 
 /// Longer waits are shortened to a century, so that deadlines do not overflow.
 pub(super) const WAIT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
@@ -155,7 +154,9 @@ impl Client {
 
     /// Sends a request to this node, without retries.
     pub(super) async fn answer_of(&self, node: usize, call: Call) -> Result<Answer, Error> {
-        self.attempt(&self.with_headers(call), node, true).await.map_err(|failed| failed.error)
+        self.attempt(&self.with_headers(call), node, true, None)
+            .await
+            .map_err(|failed| failed.error)
     }
 
     /// Sends a request with retries, and decodes the JSON in the response.
@@ -174,19 +175,14 @@ impl Client {
         Retries::send(self, self.with_headers(call), false).await
     }
 
-    /// Adds the idempotency key, the fence and the timeout, which all attempts share.
+    /// Adds the idempotency key and the fence, which all attempts share.
     fn with_headers(&self, mut call: Call) -> Call {
-        let settings = &self.inner.settings;
         if call.kind == Kind::Write && !call.has_header("idempotency-key") {
             call = self.named(call);
         }
         if let Some(fence) = self.fence.as_deref().filter(|_| call.fenced) {
             let origin = fence.origin.clone().or_else(|| self.cluster_id());
             call = call.header("mmapd-fence", &fence.header).origin(Use::Fence, origin);
-        }
-        if call.timed {
-            let timeout = call.attempt.map_or(settings.timeout, |most| most.min(settings.timeout));
-            call = call.query("timeout", show_duration(timeout.max(Duration::from_millis(1))));
         }
         call
     }

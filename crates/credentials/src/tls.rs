@@ -140,7 +140,12 @@ impl fmt::Debug for Files {
 struct ServerConfigs([Arc<ServerConfig>; 2]);
 
 impl ServerConfigs {
-    fn new(mut server: ServerConfig) -> Self {
+    fn new(mut server: ServerConfig, verifies_clients: bool) -> Self {
+        if verifies_clients {
+            // A resumed session would keep a certificate that its client has renewed since.
+            server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+        }
         server.alpn_protocols = vec![ALPN.to_vec()];
         let mut both = server.clone();
         both.alpn_protocols.insert(0, b"h2".to_vec());
@@ -239,7 +244,7 @@ impl TlsIdentity {
                 .expect(versions)
                 .with_client_cert_verifier(Arc::clone(&verifier))
                 .with_single_cert(chain.clone(), key.clone_key())
-                .map(ServerConfigs::new)
+                .map(|server| ServerConfigs::new(server, files.ca.is_some()))
                 .map_err(unfit)
         };
         let (server, fast_server) = (server_with(|_| true)?, server_with(is_fast)?);

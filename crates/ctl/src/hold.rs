@@ -6,7 +6,7 @@
 mod period;
 mod runs;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -56,6 +56,10 @@ pub struct Run {
     /// Queue together with etcd clients of this name, so that they wait instead of failing.
     #[arg(long)]
     etcd: bool,
+    /// Take the name as a prefix, and lock its first key that nobody has locked; the command gets that key
+    /// in MMAPD_LOCK_KEY.
+    #[arg(long, conflicts_with_all = ["etcd", "once_per"])]
+    any: bool,
 }
 
 fn parse_wait(text: &str) -> Result<Duration, String> {
@@ -178,6 +182,7 @@ impl Run {
     ) -> Result<Waited, Error> {
         let mut options = HoldOptions::default();
         options.grace = self.grace;
+        options.any = self.any;
         options.etcd = self.etcd.then(|| self.owner().into());
         let lock = async {
             let wait = Some(self.wait.saturating_sub(start.elapsed())).filter(|it| !it.is_zero());
@@ -237,7 +242,14 @@ impl Run {
         deadlines: &mut Deadlines,
         signals: &mut Signals,
     ) -> Result<u8, Failure> {
-        let mut fence = self.name.clone();
+        let name = OsStr::from_bytes(&guard.lock().name);
+        if name.as_bytes().contains(&0) {
+            let key = show::text(name.as_bytes());
+            return Err(Failure::other(format!(
+                "the key {key} has a zero byte, which no environment variable can hold; delete or rename it"
+            )));
+        }
+        let mut fence = name.to_owned();
         fence.push(format!(":{}", guard.lock().token));
         let cluster = guard.fenced().cluster_id().map(|id| id.to_string()).unwrap_or_default();
         let mut variables = vec![
@@ -245,6 +257,9 @@ impl Run {
             (super::fence::CLUSTER_VARIABLE, cluster.into()),
         ];
         variables.extend(self.once_per.as_ref().map(|it| ("MMAPD_PERIOD", (&it.name).into())));
+        if self.any {
+            variables.push(("MMAPD_LOCK_KEY", name.to_owned()));
+        }
         let limits = |it: Deadlines| Limits { terminate: it.shutdown, kill: it.expiry };
         let shutdown = Shutdown::new(limits(*deadlines), self.grace, self.ttl);
         let mut job = Job::start(&self.command, &variables, shutdown).await?;

@@ -29,7 +29,7 @@ pub struct Incr {
     /// Exit with code 4 if BY is positive and the sum would be above this.
     #[arg(long, value_name = "N")]
     max: Option<i64>,
-    /// If this creates the key, delete it after this time, such as 1m.
+    /// Delete the key after this time, such as 1m, unless it already has a TTL or a lease.
     #[arg(long, value_parser = parse_time)]
     ttl: Option<Duration>,
     /// Make retries safe: increments with the same idempotency key are applied once.

@@ -140,6 +140,9 @@ pub struct Put {
     /// Attach the key to this lease.
     #[arg(long, value_name = "ID")]
     lease: Option<u64>,
+    /// Keep the TTL or lease of the key, which must exist.
+    #[arg(long, conflicts_with_all = ["ttl", "lease", "if_absent"])]
+    keep_lifetime: bool,
     /// Write only if the key does not exist.
     #[arg(long, conflicts_with_all = ["if_exists", "if_revision"])]
     if_absent: bool,
@@ -215,6 +218,9 @@ impl Put {
         }
         if let Some(id) = self.lease {
             put = put.lease(id);
+        }
+        if self.keep_lifetime {
+            put = put.keep_lifetime();
         }
         if let Some(kind) = &self.content_type {
             put = put.content_type(kind);

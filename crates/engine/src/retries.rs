@@ -83,7 +83,10 @@ impl PendingWrite {
         let renewal = PlainRenewal::of(request);
         let is_urgent = matches!(
             request.command,
-            Command::KeepAlive { .. } | Command::Unlock { .. } | Command::Revoke { .. }
+            Command::KeepAlive { .. }
+                | Command::Unlock { .. }
+                | Command::LeaveLine { .. }
+                | Command::Revoke { .. }
         );
         Self { payload, renewal, grows: request.command.grows(), is_urgent, is_uncertain: false }
     }

@@ -252,6 +252,10 @@ pub(super) fn write_grpc(error: &ApiError, problem: &Problem, response: &mut Res
     {
         status = if *has_certificate { DENIED } else { NO_USER };
     }
+    // etcd's client retries no write after a status, but gRPC itself repeats a refused stream on another node.
+    if *error == ApiError::shutting_down() {
+        response.extensions_mut().insert(mmapd_http::connection::RefusedStream);
+    }
     let trailers = status.trailers(&problem.detail);
     *response.status_mut() = StatusCode::OK;
     response.headers_mut().extend(trailers);

@@ -4,8 +4,6 @@
 use std::future::poll_fn;
 use std::task::{Poll, Waker, ready};
 
-use bytes::Bytes;
-
 use super::call::{Call, SHORT};
 use super::error::{Code, Error, Result};
 use etcd_proto::Message as _;
@@ -21,8 +19,7 @@ pub(super) struct Watcher {
     cursor: Cursor,
     /// The start revision was compacted, even if this node still has those changes in memory.
     gone: Option<Gone>,
-    /// The key, if it watches only one.
-    only_key: Option<Bytes>,
+    ranges: Vec<KeyRange>,
 }
 
 /// What [`Watcher::next`] finds.
@@ -45,17 +42,13 @@ impl Watcher {
         ranges: Vec<KeyRange>,
         position: u64,
     ) -> Result<Self> {
-        let only_key = match &ranges[..] {
-            [range] if *range == KeyRange::key(&range.start) => Some(range.start.clone()),
-            _ => None,
-        };
-        let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
+        let selectors: Vec<_> = ranges.iter().cloned().map(Into::into).collect();
         let mut timeout = call.timeout;
         let permit = admission::watch_permit(call, &selectors, &mut timeout).await?;
         Ok(Self {
             cursor: Cursor::new(permit, reader.clone(), selectors, position),
             gone: reader.newest_view(call).ok().and_then(|view| view.kept(position).err()),
-            only_key,
+            ranges,
         })
     }
 
@@ -77,7 +70,7 @@ impl Watcher {
             return Ok(Next::Denied(error));
         }
         if let Some(gone) = self.gone {
-            if !self.skip_unchanged(call) {
+            if !self.skip_unchanged(call).await? {
                 return Ok(Next::Gone(gone.oldest));
             }
             self.gone = None;
@@ -94,7 +87,9 @@ impl Watcher {
                 }
                 (Ok(None), _) => return Ok(Next::Nothing),
                 (Err(CursorError::Denied(error)), _) => return Ok(Next::Denied(error)),
-                (Err(CursorError::History(PastError::Gone(_))), _) if self.skip_unchanged(call) => {
+                (Err(CursorError::History(PastError::Gone(_))), _)
+                    if self.skip_unchanged(call).await? =>
+                {
                     continue;
                 }
                 (Err(CursorError::History(error)), _) => return oldest(error).map(Next::Gone),
@@ -127,8 +122,10 @@ impl Watcher {
 
     /// etcd keeps its history until a client compacts it, so its clients do not expect a quiet watch to be
     /// cancelled. Some of them then miss a change.
-    fn skip_unchanged(&mut self, call: &Call) -> bool {
-        self.only_key.as_ref().is_some_and(|key| self.cursor.skip_unchanged(call, key))
+    async fn skip_unchanged(&mut self, call: &Call) -> Result<bool> {
+        let skipped = self.cursor.skip_unchanged(call, &self.ranges).await;
+        // This code makes the client reconnect and resume.
+        skipped.map_err(|error| Error::from(error).with_code(Code::Unavailable))
     }
 
     /// Waits for the next revision that changes one of the keys. If the history has lost some, it

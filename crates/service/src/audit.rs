@@ -215,6 +215,9 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<B
         | Command::Touch { .. }
         | Command::Lock { .. }
         | Command::Unlock { .. }
+        | Command::LockAny { .. }
+        | Command::ServeLine { .. }
+        | Command::LeaveLine { .. }
         | Command::Batch(_)
         | Command::Catalog { .. }
         | Command::Sweep(_) => {}

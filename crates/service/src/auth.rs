@@ -41,6 +41,7 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
             vec![Permission::all(Verb::Lease)]
         }
         Command::Lock { name, .. } | Command::Unlock { name, .. } => vec![key(Verb::Lock, name)],
+        Command::LockAny { prefix, .. } => required_for_any(prefix),
         Command::Txn(txn) => required_by_txn(txn),
         Command::Batch(writes) => {
             let read = writes.iter().filter(|write| reveals_revision(&write.conditions));
@@ -50,6 +51,8 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
             permissions
         }
         Command::Sweep(_)
+        | Command::ServeLine { .. }
+        | Command::LeaveLine { .. }
         | Command::Compact { .. }
         | Command::CompactBefore { .. }
         | Command::Catalog { .. }
@@ -60,6 +63,11 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
     };
     permissions.extend(request.fence.as_ref().map(|fence| key(Verb::Lock, &fence.name)));
     permissions
+}
+
+/// What a request for any key of a prefix needs. Its response has the key's name and value.
+pub(crate) fn required_for_any(prefix: &[u8]) -> Vec<Permission> {
+    [Verb::Lock, Verb::Read].map(|verb| Permission::new(verb, KeyRange::prefix(prefix))).into()
 }
 
 /// Whether a failed condition would reveal the revision of the key.

@@ -14,6 +14,7 @@ use super::audit::AuditRecord;
 use super::cluster_settings::Disagreements;
 use super::error::ApiError;
 use super::key_fetches::KeyFetches;
+use super::locks::Lines;
 use super::monitor::Monitor;
 use super::pacing::{Pacer, QuietSince};
 use super::pending_logins::PendingLogins;
@@ -71,6 +72,7 @@ pub struct Shared {
     pub load: Load,
     pub activity: Activity,
     pub(super) rates: RateLimiter,
+    pub(crate) lines: Lines,
     /// See [`RequestContext::denying_all`].
     pub(super) denies_all: bool,
 }
@@ -124,6 +126,7 @@ impl RequestContext {
             load: Load::new(Instant::now()),
             activity: Activity::new(Instant::now()),
             rates: RateLimiter::default(),
+            lines: Lines::default(),
             denies_all: false,
         };
         Self { shared: Arc::new(shared), handle, origin: Arc::default() }
@@ -176,6 +179,8 @@ pub struct Origin {
     pub tenant: admission::Tenant,
     /// The client's IP address.
     pub address: Option<IpAddr>,
+    /// The request has an `Origin` header.
+    pub is_from_page: bool,
     /// The first keys that the request was authorized for.
     pub range: OnceLock<KeyRange>,
     pub timings: Timings,

@@ -415,6 +415,9 @@ impl ApiError {
             Applied::Held { token } => {
                 Self::Conflict(format!("another client holds this lock, with token {token}"))
             }
+            Applied::NoFreeKey => Self::Conflict(
+                "no key with this prefix is free: there is none, or all are locked".into(),
+            ),
             Applied::HeldByEtcd => Self::Conflict("an etcd client holds this lock".into()),
             Applied::Excluded { name } => Self::Conflict(format!(
                 "an mmapd client holds the lock \"{}\"; retry later, or give that client the \
@@ -446,6 +449,8 @@ impl ApiError {
             | Applied::KeptAlive { .. }
             | Applied::Revoked { .. }
             | Applied::Locked { .. }
+            | Applied::LockedAny { .. }
+            | Applied::LineServed
             | Applied::Unlocked { .. }
             | Applied::Txn { .. }
             | Applied::Batch { .. }

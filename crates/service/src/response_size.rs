@@ -54,6 +54,9 @@ impl ResponseSize {
             | Command::Revoke { .. }
             | Command::Lock { .. }
             | Command::Unlock { .. }
+            | Command::LockAny { .. }
+            | Command::ServeLine { .. }
+            | Command::LeaveLine { .. }
             | Command::Batch(_)
             | Command::Sweep(_)
             | Command::Compact { .. }

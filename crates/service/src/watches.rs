@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::admission;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::pinned_view::PinnedView;
-use super::reads::{ReadOptions, Reader, check_changes_after};
+use super::reads::{ReadOptions, Reader, check_changes_after, long_read};
 use super::release::Releasing;
 use credentials::auth::{Permission, Verb};
 use replica::node::Consistency;
 use replica::node::watch::{PastError, Piece, Revision, Selector, Watch, WatchPermit};
-use state::{ChangePosition, View};
+use state::{ChangePosition, KeyRange, View};
 
 /// Why this node ends a watch that could go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,19 +234,27 @@ impl Cursor {
         self.watch.rewind(revision - 1);
     }
 
-    /// For a watch of only `key`, whose position has left the history. Moves it into the history if it has
+    /// For a watch of `ranges` whose position has left the history. Moves it into the history if it has
     /// missed nothing, and returns whether it did.
-    pub fn skip_unchanged(&mut self, context: &RequestContext, key: &[u8]) -> bool {
+    pub async fn skip_unchanged(
+        &mut self,
+        context: &RequestContext,
+        ranges: &[KeyRange],
+    ) -> Result<bool, ApiError> {
         let position = self.watch.position();
-        let Ok(view) = self.reader.newest_view(context) else { return false };
-        match view.unchanged_until(key, position) {
-            Ok(Some(revision)) if revision > position => {
-                self.view = None;
-                self.watch.skip_to(revision);
-                true
-            }
-            Ok(_) | Err(_) => false,
-        }
+        let view = self.reader.newest_view(context)?;
+        let ranges = ranges.to_vec();
+        let prove = move || {
+            let ends = ranges.iter().map(|range| view.unchanged_until(range, position));
+            // `None` is less than any revision.
+            Ok(ends.collect::<Result<Vec<_>, _>>()?.into_iter().min().flatten())
+        };
+        let until = Instant::now() + context.config.limits.request_timeout;
+        let end = long_read(context, until, prove).await?;
+        let Some(revision) = end.filter(|end| *end > position) else { return Ok(false) };
+        self.view = None;
+        self.watch.skip_to(revision);
+        Ok(true)
     }
 
     /// The accounts are at least as new as the piece. If they deny it, the watch has not seen it.

@@ -131,7 +131,7 @@ async fn replicate(
         timeout = timeout.saturating_sub(start.elapsed());
     };
     let _timer = context.origin.timings.start(Phase::Raft);
-    wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
+    wait_for_rules(&context.handle, request.rules(), timeout).await?;
     turn.begin();
     let proposed = context.propose_authorized(request, checks_leases, timeout).await;
     let (mut result, receipt) = proposed.inspect_err(|error| turn.fail(error))?;

@@ -1,6 +1,7 @@
 //! The parts of the state that a request can wait for.
 
-use super::leases::claims::waiting_key;
+use super::leases::claims::{lock_key, waiting_key};
+use super::leases::lines::place_key;
 use store::{NextWrite, Published, Tree};
 
 /// What a waiting request reads again when it is woken.
@@ -12,6 +13,15 @@ pub enum Awaited<'a> {
         name: &'a [u8],
         ticket: u64,
     },
+    /// A place in the line of a prefix. It changes when it gets a key or is removed.
+    PlaceInLine {
+        prefix: &'a [u8],
+        ticket: u64,
+    },
+    /// The keys with this prefix.
+    KeysBelow(&'a [u8]),
+    /// The holders of the locks with this prefix.
+    LocksBelow(&'a [u8]),
 }
 
 impl Awaited<'_> {
@@ -21,6 +31,11 @@ impl Awaited<'_> {
             Self::QueuedClaim { name, ticket } => {
                 published.next_write(Tree::Meta, &waiting_key(name, ticket))
             }
+            Self::PlaceInLine { prefix, ticket } => {
+                published.next_write(Tree::Meta, &place_key(prefix, ticket))
+            }
+            Self::KeysBelow(prefix) => published.next_write_below(Tree::Kv, prefix),
+            Self::LocksBelow(prefix) => published.next_write_below(Tree::Meta, &lock_key(prefix)),
         }
     }
 }

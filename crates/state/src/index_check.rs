@@ -20,6 +20,7 @@ use super::idempotency;
 use super::leases::allowance::Charge;
 use super::leases::claims::{Claim, lease_lock_key};
 use super::leases::contenders::Contender;
+use super::leases::lines::lease_place_key;
 use super::leases::{Lease, attached_key};
 use super::meta_prefix::MetaPrefix;
 use super::quotas::{self, Quota};
@@ -223,6 +224,9 @@ impl<'a> Indexes<'a> {
     }
 
     fn replaced(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
+        if history::trimmed::is_own_pair(key, value) {
+            return Some(());
+        }
         Record::decode(value)?;
         let len = u32::try_from(value.len()).ok()?;
         self.add_actual(Kind::Replaced, Tree::Meta, key, &len.to_le_bytes());
@@ -286,12 +290,12 @@ impl<'a> Indexes<'a> {
                 let contender = Contender::of(contender_key, Record::decode(&stored)?.lease)?;
                 require(contender.stored_key() == key && value.is_empty())?;
             }
-            MetaPrefix::LockHolder => self.claim(rest, value)?,
-            MetaPrefix::LockWaiter => {
-                let (len, rest) = rest.split_first_chunk::<2>()?;
-                self.claim(rest.get(..usize::from(u16::from_be_bytes(*len)))?, value)?;
+            MetaPrefix::LockHolder => self.claim(lease_lock_key, rest, value)?,
+            MetaPrefix::LockWaiter => self.claim(lease_lock_key, counted_name(rest)?, value)?,
+            MetaPrefix::LineWaiter => self.claim(lease_place_key, counted_name(rest)?, value)?,
+            MetaPrefix::LeaseLock | MetaPrefix::LeasePlace => {
+                self.add_actual(Kind::Locks, Tree::Meta, key, value);
             }
-            MetaPrefix::LeaseLock => self.add_actual(Kind::Locks, Tree::Meta, key, value),
             MetaPrefix::Charge => {
                 let Charge { payer, bytes } = Charge::decode(value)?;
                 let sum = self.charges.entry(payer).or_default();
@@ -320,12 +324,23 @@ impl<'a> Indexes<'a> {
         Some(())
     }
 
-    fn claim(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+    fn claim(
+        &mut self,
+        by_lease: fn(u64, &[u8]) -> Vec<u8>,
+        name: &[u8],
+        value: &[u8],
+    ) -> Option<()> {
         let claim = Claim::decode(value)?;
-        let owned = lease_lock_key(claim.lease, name);
+        let owned = by_lease(claim.lease, name);
         self.add_expected(Kind::Locks, Tree::Meta, &owned, &claim.ticket.to_le_bytes());
         Some(())
     }
+}
+
+/// The name at the start of `bytes`, after its length.
+fn counted_name(bytes: &[u8]) -> Option<&[u8]> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.get(..usize::from(u16::from_be_bytes(*len)))
 }
 
 fn require(is_valid: bool) -> Option<()> {

@@ -58,8 +58,8 @@ pub use command::usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
 pub use command::{
     Allowance, Applied, CALLER_MAX, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content,
     DELETE_MAX, ETCD_USERS, Fence, Granted, IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep,
-    KeyRange, LOCK_NAME_MAX, Lifetime, NESTING_MAX, OWNER_MAX, Op, OpResult, Relation, Request,
-    Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write, Written,
+    KeyLock, KeyRange, LOCK_NAME_MAX, Lifetime, NESTING_MAX, OWNER_MAX, Op, OpResult, Relation,
+    Request, Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write, Written,
 };
 pub use deletions::Deletions;
 pub use digest::digest;
@@ -212,6 +212,9 @@ fn apply_decoded(
                 // Only the end of an import by 0.8.0 repeats the active rules.
                 marks::set_to_revision(txn, Mark::Imported)?;
             }
+            if old < rules::QUIET_RANGES && new >= rules::QUIET_RANGES {
+                history::trimmed::begin(txn)?;
+            }
             events::record_attached(
                 txn,
                 entry,
@@ -243,7 +246,7 @@ fn apply_command(
     let rules = txn.state().rules;
     // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
     let request = request.filter(|it| {
-        it.command.rules() <= rules
+        it.rules() <= rules
             && (it.effective_owner.is_none() || rules >= rules::EFFECTIVE_OWNER)
             && (it.caller.is_none() || rules >= rules::CALLER_NAMES)
             && (it.allowance.is_none() || rules >= rules::ALLOWANCES)
@@ -324,6 +327,13 @@ impl State<'_, '_> {
                 self.lock(name, *lease, *ttl_ms, owner, *queue, *etcd)
             }
             Command::Unlock { name, ticket } => self.unlock(name, *ticket),
+            Command::LockAny { prefix, lease, ttl_ms, owner, queue } => {
+                self.lock_any(prefix, *lease, *ttl_ms, owner, *queue)
+            }
+            Command::ServeLine { prefix } => self.serve_line(prefix).map(|_| Applied::LineServed),
+            Command::LeaveLine { prefix, lease, ticket } => {
+                self.leave_line(prefix, *lease, *ticket)
+            }
             Command::Txn(txn) => self.transact(txn),
             Command::Batch(writes) => {
                 let mut outcomes = Vec::with_capacity(writes.len());

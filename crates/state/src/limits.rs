@@ -8,7 +8,8 @@ pub struct Limits {
     pub delete_keys: usize,
     /// Bytes of records that one entry deletes. The first record always fits.
     pub delete_bytes: usize,
-    /// Expiries, events and idempotency records that one sweep processes, of each kind.
+    /// Expiries, events and idempotency records that one sweep processes, of each kind. Also the
+    /// clients that one entry serves in a line.
     pub sweep_pairs: usize,
     /// Bytes of events that one sweep removes. The last event may exceed this.
     pub sweep_bytes: u64,
@@ -25,6 +26,8 @@ pub struct Limits {
     pub split_unfinished: u64,
     /// Existing keys that one entry counts for new quotas.
     pub count_keys: usize,
+    /// Spans of names in which deletions have left the history: see `history/trimmed.rs`.
+    pub trimmed_spans: usize,
 }
 
 impl Limits {
@@ -40,6 +43,7 @@ impl Limits {
         unfinished: 1024,
         split_unfinished: 64,
         count_keys: 16_384,
+        trimmed_spans: 4096,
     };
 }
 

@@ -70,11 +70,16 @@ impl Request {
                     lookups.write(&write.key, write.put.as_ref().map(content_len));
                 }
             }
+            Command::LockAny { prefix, .. } | Command::ServeLine { prefix } => {
+                // The search reads no values, and the locked keys are cached.
+                probe.scan(Tree::Kv, KeyRange::prefix(prefix).bounds(), false, |_, _, _| false);
+            }
             Command::Sweep(sweep) => lookups.sweep(sweep, now_ms, limits),
             Command::Grant { .. }
             | Command::KeepAlive { .. }
             | Command::Lock { .. }
             | Command::Unlock { .. }
+            | Command::LeaveLine { .. }
             | Command::Compact { .. }
             | Command::CompactBefore { .. }
             | Command::Alarm { .. }

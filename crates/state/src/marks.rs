@@ -81,8 +81,9 @@ impl View {
             && revision.saturating_add(1) >= self.mark(Mark::OldestRevision)?)
     }
 
-    pub(super) fn is_imported(&self, mod_revision: u64) -> Result<bool, StoreError> {
-        Ok(mod_revision <= self.mark(Mark::Imported)?)
+    /// See [`Mark::Imported`].
+    pub(super) fn imported_revision(&self) -> Result<u64, StoreError> {
+        self.mark(Mark::Imported)
     }
 
     /// The highest id that a member has, or has had since rules 6 began.

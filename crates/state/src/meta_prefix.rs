@@ -39,15 +39,19 @@ pub(super) enum MetaPrefix {
     LockHolder = b'l',
     /// A lease's claim on a lock, by lease and name.
     LeaseLock = b'o',
+    /// A lease's place in a line, by lease and prefix.
+    LeasePlace = b'p',
     /// A client in a lock's queue, by name and ticket.
     LockWaiter = b'q',
+    /// A client that waits for any key of a prefix: see `leases/lines.rs`.
+    LineWaiter = b'r',
     /// The sum of one payer's charges.
     ChargeTotal = b'u',
 }
 
 impl MetaPrefix {
     /// A prefix that is missing here makes the index check report its keys as unknown.
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 20] = [
         Self::Alarms,
         Self::Catalog,
         Self::Deletion,
@@ -64,7 +68,9 @@ impl MetaPrefix {
         Self::Contender,
         Self::LockHolder,
         Self::LeaseLock,
+        Self::LeasePlace,
         Self::LockWaiter,
+        Self::LineWaiter,
         Self::ChargeTotal,
     ];
 

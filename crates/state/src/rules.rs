@@ -25,7 +25,7 @@
 //! | 9 | 0.6.0 | the incidents `second-cluster` and `access-restored`; a restored cluster keeps the recipients of its backups; the event `accounts-changed`; a JWT has the roles of all its bindings; an operator's retry also finds its owner's outcome |
 //! | 10 | 0.7.0 | the roster stores who vouched for each member's key; a JWT belongs to the oldest issuer that has a binding for it |
 //! | 11 | 0.8.0 | heartbeats and their replies carry progress reports; the state records where its own revisions begin (`marks.rs`); increments |
-//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`); leases have their own queue (`expiry.rs`); sweeps keep young outcomes; locks and etcd's contenders exclude each other (`leases/contenders.rs`); the effective owner of a caller without an owner scopes its idempotency keys; a membership can have a witness |
+//! | 12 | 0.9.0 | the state records where recent terms began (`landmarks.rs`); leases have their own queue (`expiry.rs`); sweeps keep young outcomes; locks and etcd's contenders exclude each other (`leases/contenders.rs`); the effective owner of a caller without an owner scopes its idempotency keys; a membership can have a witness; locks on any key of a prefix (`leases/lines.rs`), and lock names as long as keys; an increment gives its TTL to a key without a lifetime; the history records trimmed deletions (`history/trimmed.rs`) |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -109,6 +109,14 @@ pub const CONTENDERS: Rules = Rules(12);
 pub const DEFAULT_OWNERS: Rules = Rules(12);
 /// A membership can have a witness.
 pub const WITNESS: Rules = Rules(12);
+/// The commands of `leases/lines.rs`.
+pub const LOCK_ANY: Rules = Rules(12);
+/// A lock's name may be as long as a key.
+pub const LONG_LOCK_NAMES: Rules = Rules(12);
+/// An increment gives its TTL to an existing key that has neither a TTL nor a lease.
+pub const COUNTER_TTLS: Rules = Rules(12);
+/// The history records its trimmed deletions, so a watch of a range or an absent key can resume beyond it.
+pub const QUIET_RANGES: Rules = Rules(12);
 /// A listing's cursor can have a bound, which nodes with older rules reject.
 pub const RANGE_CURSORS: Rules = Rules(12);
 

@@ -9,6 +9,7 @@
 //! | `History` | revision, number of the event in it | an event: see `history/` |
 //! | `Deleted` | a deleted key whose delete event is still in the history | the id of that event |
 //! | `Replaced` | revision, number of the event that replaced it, key | a long [`Record`] |
+//! | `Replaced` | 0, 0, name | a span of trimmed deletions: see `history/trimmed.rs` |
 //! | `Ttl` | a place in a queue of `expiry.rs` | nothing |
 //! | `Session` | 0, idempotency key | the outcome: see `idempotency/` |
 //! | `Session` | 1, revision | the idempotency key |
@@ -18,6 +19,7 @@
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::command::usage::Usage;
@@ -60,6 +62,8 @@ pub(super) struct State<'t, 'd> {
     pub(super) budget: DeleteBudget,
     pub(super) limits: &'t Limits,
     pub(super) quotas: QuotaCache,
+    /// The names and revisions of deletions that leave the history with this entry.
+    pub(super) trimmed: BTreeMap<Vec<u8>, u64>,
 }
 
 /// A key's current record. Of a long record, only the metadata is loaded.
@@ -111,6 +115,7 @@ impl<'t, 'd> State<'t, 'd> {
             budget,
             limits,
             quotas: QuotaCache::default(),
+            trimmed: BTreeMap::new(),
         })
     }
 
@@ -329,6 +334,7 @@ impl<'t, 'd> State<'t, 'd> {
         self.detach(key, &old, 0)?;
         self.account(key, Usage::of(key, current.len), Usage::NONE)?;
         if !self.is_kept(at) {
+            self.note_trimmed(key, at.0);
             return self.history_lookup(|state| state.discard(Tree::Kv, key));
         }
         let before = if current.is_long() {

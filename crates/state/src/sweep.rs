@@ -67,6 +67,7 @@ impl State<'_, '_> {
             self.discard(Tree::Replaced, &key)?;
         }
         for (key, at) in trim.deleted {
+            self.note_trimmed(&key, at.0);
             // The key may have been created again, or deleted by a later event.
             let id = history::encode_event_id(at);
             if self.txn.with_value(Tree::Deleted, &key, |it| it == id)? == Some(true) {

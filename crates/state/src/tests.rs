@@ -10,6 +10,7 @@ mod deletions;
 mod events;
 mod expiry;
 mod limits;
+mod lines;
 mod model;
 mod outcomes;
 mod owners;
@@ -17,6 +18,7 @@ mod quiet_watches;
 mod quotas;
 mod random;
 mod reference;
+mod reference_lines;
 mod rules;
 mod space;
 
@@ -158,6 +160,13 @@ impl Machine {
 
     fn get(&self, key: &[u8]) -> Option<OwnedRecord> {
         self.view().get(key).unwrap().map(|record| record.to_owned())
+    }
+
+    /// A trimmed history leaves only its bounded record of deletions.
+    fn assert_only_spans_are_replaced(&self) {
+        let pairs = self.tree(Tree::Replaced);
+        assert!(pairs.iter().all(|(key, value)| history::trimmed::is_own_pair(key, value)));
+        assert!(pairs.len() <= self.limits.trimmed_spans);
     }
 
     /// All pairs of a tree.

@@ -36,7 +36,17 @@ pub(super) trait Source {
     /// Charges for work other than reads.
     fn charge(&mut self, steps: u64) -> Result<(), StoreError>;
 
+    fn value(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
+
     fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError>;
+
+    /// Like [`Self::visit_pairs`], without reading long values.
+    fn visit_keys(
+        &mut self,
+        tree: Tree,
+        bounds: Bounds<'_>,
+        visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError>;
 
     fn visit_pairs(
         &mut self,
@@ -66,6 +76,28 @@ impl Source for Budgeted<'_> {
 
     fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
         self.steps.charge(steps)
+    }
+
+    fn value(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.steps.charge(Steps::SEEK)?;
+        Ok(self.snapshot.get(tree, key)?.map(|value| value.to_vec()))
+    }
+
+    fn visit_keys(
+        &mut self,
+        tree: Tree,
+        bounds: Bounds<'_>,
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        self.steps.charge(Steps::SEEK)?;
+        let mut scan = self.snapshot.scan(tree, bounds.0, bounds.1, false);
+        while let Some((key, _)) = scan.next_size()? {
+            self.steps.charge(1)?;
+            if !visit(key) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError> {
@@ -99,6 +131,19 @@ impl Source for Txn<'_> {
 
     fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
         self.steps().charge(steps)
+    }
+
+    fn value(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.get(tree, key)
+    }
+
+    fn visit_keys(
+        &mut self,
+        tree: Tree,
+        bounds: Bounds<'_>,
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        self.visit_sizes(tree, bounds, |key, _| visit(key))
     }
 
     fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError> {

@@ -232,25 +232,6 @@ impl View {
         if revision < oldest { Err(Gone { oldest }) } else { Ok(()) }
     }
 
-    /// For a watch of one key whose `revision` has left the history. If the key certainly has not changed
-    /// between that and the history's start, returns the last revision before its next change.
-    ///
-    /// The proof is that the key's oldest known record was written by `revision`. An absent key proves
-    /// nothing, because it may have been created and deleted meanwhile.
-    pub fn unchanged_until(&self, key: &[u8], revision: u64) -> Result<Option<u64>, StoreError> {
-        if !self.continues_from(revision)? {
-            return Ok(None);
-        }
-        let Some(oldest) = History::new(&self.snapshot)?.oldest_lifetime(key)? else {
-            return Ok(None);
-        };
-        let (written, last) = oldest.into_inner();
-        if written > revision || self.is_imported(written)? {
-            return Ok(None);
-        }
-        Ok(Some(last))
-    }
-
     /// Returns the record of a key as it was after `revision`. The caller has checked the revision
     /// with [`View::kept`].
     pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Record<'_>>, StoreError> {
@@ -488,11 +469,10 @@ impl View {
 
     /// Returns a lock that is held, with up to `most` clients of its queue.
     pub fn lock(&self, name: &[u8], most: usize) -> Result<Option<LockView>, StoreError> {
-        let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| corrupt("lock"));
         let held = self.stored(Tree::Meta, &claims::lock_key(name))?;
         let deletions = Deletions::of(&self.snapshot)?;
         let Some(held) = held else { return Ok(None) };
-        let holder = claim(held)?;
+        let holder = Claim::parse(held)?;
         if deletions.has_claim(&holder) {
             return Ok(None);
         }
@@ -503,7 +483,7 @@ impl View {
         while waiting.len() < most
             && let Some((_, bytes)) = scan.next()?
         {
-            let claim = claim(bytes)?;
+            let claim = Claim::parse(bytes)?;
             if !deletions.has_claim(&claim) {
                 waiting.push(claim);
             }
@@ -522,7 +502,7 @@ impl View {
     pub fn claim(&self, name: &[u8], ticket: u64) -> Result<Option<Claim>, StoreError> {
         for stored_key in [claims::lock_key(name), claims::waiting_key(name, ticket)] {
             let Some(bytes) = self.stored(Tree::Meta, &stored_key)? else { continue };
-            let claim = Claim::decode(bytes).ok_or_else(|| corrupt("lock"))?;
+            let claim = Claim::parse(bytes)?;
             if claim.ticket == ticket {
                 let has_ended = Deletions::of(&self.snapshot)?.has_claim(&claim);
                 return Ok(if has_ended { None } else { Some(claim) });
@@ -546,7 +526,7 @@ impl View {
             if !names.contains(&name) {
                 break;
             }
-            let claim = Claim::decode(bytes).ok_or_else(|| corrupt("lock"))?;
+            let claim = Claim::parse(bytes)?;
             if !deletions.has_claim(&claim) {
                 found.push((name, claim));
             }

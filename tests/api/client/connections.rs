@@ -86,6 +86,33 @@ fn outage_fails_the_whole_queue_and_a_timeout_reports_the_outcome() -> Result<()
 }
 
 #[test]
+fn a_dropped_request_leaves_a_silent_node_and_a_deadline_ends_an_attempt() -> Result<(), Error> {
+    let (server, writer) = alone();
+    run(async {
+        let proxy = Proxy::start(server.address);
+        let known = writer.put("key", "value").await?.revision;
+        let builder = Client::builder([proxy.url(), format!("http://{}", server.address)]);
+        let builder = builder.response_timeout(HOUR).deadline(HOUR);
+        let client = builder.clone().build()?;
+        let wait = Duration::from_millis(150);
+        client.get("key").await?;
+        tokio::time::timeout(wait, client.changed("key", known, HOUR))
+            .await
+            .expect_err("no change");
+        proxy.hold(Held::Everything);
+        tokio::time::timeout(wait, client.get("key"))
+            .await
+            .expect_err("a long poll is no evidence");
+        assert!(client.get("key").await?.is_some());
+
+        let error =
+            builder.deadline(wait).build()?.put("key", "late").await.expect_err("the deadline");
+        assert!(error.is_retryable(), "{error}");
+        Ok(())
+    })
+}
+
+#[test]
 fn cache_leaves_a_node_that_another_request_finds_hung() -> Result<(), Error> {
     let (server, writer) = alone();
     run(async {

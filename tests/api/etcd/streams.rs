@@ -157,13 +157,16 @@ fn a_large_revision_is_one_message_or_fragments_or_compacted() {
 #[test]
 fn a_quiet_watch_outlasts_a_trim_but_not_a_compaction() {
     let server = Server::start(Config::default());
+    crate::support::process::wait_for_newest_rules(server.address, "");
     let write = |key, value| {
         number(&call(&server, "kv/put", json!({"key": key, "value": value}))["header"]["revision"])
     };
     write("idle", "a");
     write("changed", "a");
+    write("deleted", "a");
     let start = write("leader", "a") + 1;
     write("changed", "b");
+    call(&server, "kv/deleterange", json!({"key": "deleted"}));
     let trimmed = write("status", "1");
     let replaced = write("leader", "b");
     assert_eq!(server.ask("DELETE", &format!("/v1/history?before={trimmed}")).status, 200);
@@ -175,7 +178,12 @@ fn a_quiet_watch_outlasts_a_trim_but_not_a_compaction() {
     create(stream, json!({"key": "idle", "start_revision": start}));
     let last = write("idle", "b");
     assert_eq!(next(stream).events[0].kv.mod_revision, last.cast_signed());
-    for (key, end) in [("changed", ""), ("absent", ""), ("leader", "leades")] {
+    create(stream, json!({"key": "leader", "range_end": "leades", "start_revision": start}));
+    assert_eq!(next(stream).events[0].kv.mod_revision, replaced.cast_signed());
+    create(stream, json!({"key": "absent", "start_revision": start}));
+    let created = write("absent", "a");
+    assert_eq!(next(stream).events[0].kv.mod_revision, created.cast_signed());
+    for (key, end) in [("changed", ""), ("deleted", ""), ("c", "d"), ("d", "e")] {
         create(stream, json!({"key": key, "range_end": end, "start_revision": start}));
         assert!(next(stream).canceled, "{key}");
     }

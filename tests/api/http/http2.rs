@@ -74,6 +74,10 @@ impl Raw {
 
     /// The payload of the next frame of this type; `None`: the connection ended before.
     fn until(&mut self, kind: u8) -> Option<Vec<u8>> {
+        self.until_any(&[kind]).map(|(_, payload)| payload)
+    }
+
+    fn until_any(&mut self, kinds: &[u8]) -> Option<(u8, Vec<u8>)> {
         let mut read = |len: usize| {
             let mut bytes = vec![0; len];
             let read = self.0.read_exact(&mut bytes).map_err(|error| error.kind());
@@ -83,8 +87,8 @@ impl Raw {
         loop {
             let head = read(9)?;
             let payload = read(u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize)?;
-            if head[3] == kind {
-                return Some(payload);
+            if kinds.contains(&head[3]) {
+                return Some((head[3], payload));
             }
         }
     }
@@ -325,6 +329,34 @@ fn idle_and_unfinished_connections_end() {
     assert!(idle.until(GOAWAY).is_some());
     idle.ends();
     slow.ends();
+}
+
+#[test]
+fn a_call_that_crosses_the_goaway_of_a_stopping_node_is_refused() {
+    let put = |stream| {
+        let head = head("POST", "/etcdserverpb.KV/Put", &[["content-type", "application/grpc"]]);
+        let message = b"\0\0\0\0\x03\x0a\x01k";
+        [frame(HEADERS, END_HEADERS, stream, &head), frame(DATA, END_STREAM, stream, message)]
+            .concat()
+    };
+    // On a slow machine, the node may close the connection first.
+    let reason = wait("a call is reset", || {
+        let cluster = Cluster::start(1, "");
+        let mut raw = Raw::to(cluster.nodes[0].addr);
+        raw.send(&put(1));
+        assert!(raw.until(DATA).is_some());
+        cluster.nodes[0].signal(rustix::process::Signal::TERM);
+        raw.until(GOAWAY)?;
+        // The node applies calls until it admits no more requests.
+        for stream in (3..).step_by(2) {
+            raw.send(&put(stream));
+            if let (RESET, reason) = raw.until_any(&[DATA, RESET])? {
+                return Some(reason);
+            }
+        }
+        None
+    });
+    assert_eq!(reason, code(Reason::REFUSED_STREAM));
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn a_counter_is_an_ordinary_key_that_keeps_its_lifetime_and_type() {
     assert_eq!(increment(node, "?key=a/../b", r#"{"by":-2}"#).1["key"], "a/../b");
     assert_eq!(node.client().read("orders/next").unwrap().text(), "3");
     assert_eq!(stored(node, "orders/next")["content_type"], "application/json");
-    assert_eq!(increment(node, "orders/next", r#"{"ttl":"1s"}"#).1["ttl"], Value::Null);
+    assert_eq!(increment(node, "orders/next", r#"{"ttl":"1h"}"#).1["ttl"], "1h");
 
     let lease = ask(node, "POST /v1/leases", &[], r#"{"ttl":"1h"}"#).1["id"].clone();
     ask(
@@ -162,4 +162,45 @@ fn the_client_and_mmapctl_count() {
         let (got, said) = code_and_text(mmapctl(&url).args(args));
         assert!(got == Some(code) && said.contains(text), "{args:?}: {got:?} {said}");
     }
+}
+
+#[test]
+fn a_session_is_touched_and_saved_through_any_node() -> Result<(), client::Error> {
+    let cluster = start(3);
+    let hour = Duration::from_hours(1);
+    for node in &cluster.nodes {
+        let client = client::Client::new([format!("http://{}", node.addr)])?.scoped("sessions/");
+        runtime().block_on(async {
+            assert_eq!(client.touch("1", Some(hour)).prev().await?, None);
+            assert!(client.put("1", "").keep_lifetime().await.unwrap_err().is("not-found"));
+            client.put("1", "cart").ttl(hour).await?;
+            let entry = client.touch("1", Some(3 * hour)).prev().await?.unwrap();
+            assert!(
+                entry.key == "1" && entry.value == "cart" && entry.ttl > Some(2 * hour),
+                "{entry:?}"
+            );
+            Ok::<_, client::Error>(())
+        })?;
+        let save = || {
+            code_and_text(mmapctl(node.addr).args(["put", "sessions/1", "new", "--keep-lifetime"]))
+        };
+        assert_eq!(save().0, Some(0));
+        assert!(stored(node, "sessions/1")["ttl"].is_string());
+        node.client().delete("sessions/1").unwrap();
+        assert_eq!(save().0, Some(3));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_follower_forwards_the_request_of_a_page_instead_of_redirecting_it() {
+    let cluster = start(3);
+    crate::support::process::wait("a follower redirects only what has no origin", || {
+        let node = &cluster.nodes[(cluster.leader_after(0).0 + 1) % 3];
+        let origin = format!("http://{}", node.addr);
+        let status = |headers: &[(&str, &str)]| {
+            node.client().ask("GET", "/v1/keys?redirect=true", headers, b"").unwrap().status
+        };
+        (status(&[("Origin", &origin)]) == 200 && status(&[]) == 307).then_some(())
+    });
 }

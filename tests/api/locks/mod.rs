@@ -1,5 +1,6 @@
 //! Locks and the leases that hold them.
 
+mod any;
 mod guards;
 mod one_holder;
 mod renewals;

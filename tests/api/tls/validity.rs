@@ -97,6 +97,20 @@ fn a_reload_closes_exactly_the_connections_that_it_would_refuse() {
 }
 
 #[test]
+fn a_port_that_verifies_certificates_resumes_no_session() {
+    let authority = Authority::new("ours");
+    let cluster = start(&authority);
+    let node = &cluster.nodes[0];
+    let config = Arc::new(showing(&authority, &authority.sign("client")));
+    for _ in 0..2 {
+        let session = ClientConnection::new(Arc::clone(&config), node.addr.ip().into());
+        let mut stream = StreamOwned::new(session.unwrap(), plain(node));
+        assert!(stream.is_served());
+        assert_ne!(stream.conn.handshake_kind().unwrap(), rustls::HandshakeKind::Resumed);
+    }
+}
+
+#[test]
 fn an_expiry_ends_the_connections_of_clients_but_not_of_members() {
     let authority = Authority::new("ours");
     let cluster = start(&authority);
@@ -119,7 +133,7 @@ fn an_expiry_ends_the_connections_of_clients_but_not_of_members() {
     });
     connections[0].await_end();
     assert!(SystemTime::now() >= expiry);
-    assert!(!connect(node, &client).is_served(), "a session is resumed after the expiry");
+    assert!(!connect(node, &client).is_served(), "the certificate has expired");
     connections.iter_mut().for_each(Connection::await_end);
     let other = Authority::new("other");
     fs::write(node.dir.join("ca.pem"), authority.pem() + &other.pem()).unwrap();

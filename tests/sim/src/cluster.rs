@@ -345,6 +345,10 @@ pub(crate) struct Report {
     pub(crate) batches: u64,
     pub(crate) nested_txns: u64,
     pub(crate) increments: u64,
+    /// Workers that have got a key after a wait.
+    pub(crate) keys_from_lines: u64,
+    /// Watches of ranges or absent keys that have resumed from before the history.
+    pub(crate) resumed_watches: u64,
     /// States in which a claim waited for an etcd client, and in which one held the lock alone.
     pub(crate) waits_for_etcd: u64,
     pub(crate) exclusive_holders: u64,
@@ -427,6 +431,8 @@ impl Report {
         self.batches += other.batches;
         self.nested_txns += other.nested_txns;
         self.increments += other.increments;
+        self.keys_from_lines += other.keys_from_lines;
+        self.resumed_watches += other.resumed_watches;
         self.waits_for_etcd += other.waits_for_etcd;
         self.exclusive_holders += other.exclusive_holders;
         self.history_compactions += other.history_compactions;

@@ -91,6 +91,8 @@ fn no_seed_loses_an_acknowledged_write() {
     let Report { batches, nested_txns, history_compactions, alarms, .. } = total;
     assert!(batches > seeds && nested_txns > seeds, "batches and nested transactions were checked");
     assert!(total.increments > seeds / 2, "increments were checked");
+    assert!(total.keys_from_lines > seeds / 8, "workers waited for a free key");
+    assert!(total.resumed_watches > 10 * seeds, "watches resumed from before the history");
     assert!(total.waits_for_etcd > seeds && total.exclusive_holders > seeds, "both APIs contend");
     assert!(history_compactions > seeds && alarms > seeds, "and compactions and alarms");
     assert!(total.over_quota > seeds, "quotas reject writes");
@@ -108,7 +110,8 @@ fn no_seed_loses_an_acknowledged_write() {
     }
     assert_eq!(managed.missing(), None, "no seed has reached this situation");
     total.copies.assert_exercised();
-    total.io_faults.assert_exercised(seeds);
+    let further = (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.io_faults);
+    total.io_faults.assert_exercised(seeds, further.map(|plan| run(plan).io_faults));
     total.minority.assert_exercised(seeds);
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
@@ -215,6 +218,7 @@ const BUGS: &[&str] = &[
     "ack_before_sync",
     "ack_damaged",
     "ca_key_lost_for_good",
+    "caller_overtakes_line",
     "claim_passes_contender",
     "clock_catches_up",
     "clock_keeps_lost_time",
@@ -252,6 +256,7 @@ const BUGS: &[&str] = &[
     "set_back_unnoticed",
     "shared_part_trusted",
     "token_claimed_twice",
+    "trimmed_deletion_forgotten",
     "unknown_write_retried",
     "unlisted_address_kept",
     "view_with_old_accounts",
@@ -336,7 +341,11 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             (plan.faults.biased, plan.faults.every_us) = (0, 400_000);
             plan.chaos_us = 20_000_000;
         }
-        "claim_passes_contender" | "contender_joins_holder" | "last_contender_wakes_nobody" => {
+        "caller_overtakes_line"
+        | "claim_passes_contender"
+        | "contender_joins_holder"
+        | "last_contender_wakes_nobody"
+        | "trimmed_deletion_forgotten" => {
             (plan.commands, plan.upgrades) = (true, false);
         }
         "deletion_hides_newer_keys"

@@ -100,6 +100,10 @@ pub struct Touched {
     pub lease_text: Option<String>,
     /// The time to live that was set.
     pub ttl: Option<String>,
+    /// The key with its value, if that was requested. It is read after the change, and is absent if the
+    /// key was deleted in between.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prev: Option<Envelope>,
 }
 
 /// The result of a delete.

@@ -35,6 +35,15 @@ pub struct LockHeld {
     /// In a listing with `waiting`: the first ten waiting clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Vec<Waiter>>,
+    /// With `any`: the locked key, read after the grant. If it is `null`, the key was deleted meanwhile:
+    /// release the lock, and ask again.
+    #[serde(
+        default,
+        deserialize_with = "crate::requests::given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<super::Envelope>))]
+    pub entry: Option<Option<super::Envelope>>,
 }
 
 /// A client that waits for a lock.

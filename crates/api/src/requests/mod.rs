@@ -108,7 +108,9 @@ pub struct Patch {
 }
 
 /// Distinguishes `null` from a field that is absent.
-fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<DurationText>>, D::Error> {
+pub(crate) fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
 
@@ -269,4 +271,8 @@ pub struct LockRequest {
     /// or revoke the lease.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stay_queued: bool,
+    /// Take the name as a prefix, and lock the first key with it that nobody has locked. It needs the
+    /// permissions `read` and `lock` on the whole prefix.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any: bool,
 }

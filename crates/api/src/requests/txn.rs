@@ -167,7 +167,7 @@ pub struct IncrementRequest {
     #[serde(default, deserialize_with = "integer", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub max: Option<i64>,
-    /// If the increment creates the key, delete it after this time, such as `1m`.
+    /// Delete the key after this time, such as `1m`, unless it already has a TTL or a lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub ttl: Option<DurationText>,
@@ -196,7 +196,7 @@ pub struct IncrementStep {
     #[serde(default, deserialize_with = "integer", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub max: Option<i64>,
-    /// If the increment creates the key, delete it after this time, such as `1m`.
+    /// Delete the key after this time, such as `1m`, unless it already has a TTL or a lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub ttl: Option<DurationText>,

@@ -154,9 +154,6 @@ async fn accept_loop(
             let is_member = is_node && stream.has_node_alpn;
             let validity = identity
                 .map(|it| Validity::new(tls, it, &stream, certificate.as_deref(), is_member));
-            if validity.as_ref().is_some_and(|it| it.has_expired()) {
-                return telemetry::log!(DEBUG, "a session was resumed with an expired certificate");
-            }
             let invalid = until_invalid(validity);
             let connection = Arc::clone(&permit.connection);
             if is_node {

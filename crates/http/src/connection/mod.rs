@@ -38,6 +38,7 @@ pub(crate) use framing::CutHead;
 pub use in_flight::InFlightPermit;
 pub use listeners::Listeners;
 pub use release::{OpenConnections, PendingReleases, WaitingClients};
+pub use responder::RefusedStream;
 pub use routes::{Endpoint, ResponseFuture, Routes, Shortcuts};
 pub use streams::Streams;
 

@@ -112,6 +112,10 @@ impl Responder {
     }
 }
 
+/// Marks the response to a request that has had no effect. On HTTP/2, `REFUSED_STREAM` replaces it.
+#[derive(Clone, Copy, Debug)]
+pub struct RefusedStream;
+
 /// The rest of a response whose head is sent.
 pub(super) struct UnsentBody {
     body: Body,
@@ -129,6 +133,10 @@ fn send_head(
     respond: &mut SendResponse<Bytes>,
 ) -> Option<UnsentBody> {
     let (mut head, body) = response.into_parts();
+    if head.extensions.get::<RefusedStream>().is_some() {
+        respond.send_reset(Reason::REFUSED_STREAM);
+        return None;
+    }
     let own_stall = head.extensions.remove::<WriteStall>();
     let is_endless = own_stall.is_some();
     let stall = own_stall.unwrap_or_else(|| default_stall(config));

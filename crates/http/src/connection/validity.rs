@@ -45,7 +45,7 @@ impl Validity {
             Some([]) => Handshake::Anonymous,
             Some(chain) => Handshake::Certified {
                 chain: chain.iter().cloned().map(CertificateDer::into_owned).collect(),
-                // A resumed session keeps the certificate of its first handshake.
+                // The certificate may have expired since the handshake.
                 at: UnixTime::since_unix_epoch(now().min(end.unwrap_or(Duration::MAX))),
             },
         };
@@ -54,7 +54,7 @@ impl Validity {
         Box::new(Self { tls, identity, handshake, expiry })
     }
 
-    pub(super) fn has_expired(&self) -> bool {
+    fn has_expired(&self) -> bool {
         self.expiry.is_some_and(|expiry| now() >= expiry)
     }
 

@@ -241,6 +241,7 @@ impl Exchange {
                     audit_record: self.audit_record(&access, request, &caller, remote),
                     tenant: admission::Tenant::of(&access, &caller, remote.map(|it| it.ip())),
                     address: remote.map(|it| it.ip()),
+                    is_from_page: request.headers().contains_key(header::ORIGIN),
                     disconnect: arrival.map(|it| it.disconnect.for_service()),
                     release: arrival.map(|it| Arc::clone(&it.client.connection.release)),
                     quiet_since: QuietSince::new(

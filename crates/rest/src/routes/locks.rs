@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
+use super::keys::after_write::AfterWrite;
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::{single, write_options};
@@ -28,7 +29,7 @@ use mmapd_http::request::parameters::{Forwarding, Reading, name_in_path, paramet
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
 use mmapd_http::request::{extract, json_body};
-use service::locks::LockOptions;
+use service::locks::{Acquired, LockOptions};
 use service::{ApiError, Reader, RequestContext, admission, locks};
 use state::{Claim, KeyRange, LOCK_NAME_MAX, OWNER_MAX, View};
 
@@ -48,9 +49,8 @@ const WAITERS_MAX: usize = 1000;
 /// How many waiting clients a listing shows for each lock.
 const WAITERS_LISTED: usize = 10;
 
-fn lock_held(name: &[u8], claim: Claim) -> LockHeld {
-    let (name, name_b64) = encode_key(name);
-    let Claim { ticket, token, lease, owner, .. } = claim;
+fn lock_held(Acquired { name, ticket, token, lease, owner }: Acquired) -> LockHeld {
+    let (name, name_b64) = encode_key(&name);
     let (held_for, queue, waiting) = (None, None, None);
     LockHeld {
         name,
@@ -63,6 +63,7 @@ fn lock_held(name: &[u8], claim: Claim) -> LockHeld {
         held_for,
         queue,
         waiting,
+        entry: None,
     }
 }
 
@@ -72,7 +73,10 @@ fn age(view: &View, claim: &Claim) -> Option<String> {
 }
 
 fn holder(view: &View, name: &[u8], claim: Claim) -> LockHeld {
-    LockHeld { held_for: age(view, &claim), ..lock_held(name, claim) }
+    let held_for = age(view, &claim);
+    let Claim { ticket, token, lease, owner, .. } = claim;
+    let name = Bytes::copy_from_slice(name);
+    LockHeld { held_for, ..lock_held(Acquired { name, ticket, token, lease, owner }) }
 }
 
 fn waiter(view: &View, claim: Claim) -> Waiter {
@@ -90,7 +94,7 @@ pub(crate) enum NameInPath {}
 
 impl utoipa::IntoParams for NameInPath {
     fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        let about = "1 to 512 bytes, percent-encoded; `/` needs no encoding";
+        let about = "1 to 4096 bytes, percent-encoded; `/` needs no encoding";
         vec![name_in_path("name", about, "jobs")]
     }
 }
@@ -121,6 +125,7 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         wait: None,
         stay_queued,
         etcd: false,
+        any: request.any,
         has_idempotency_key: false,
         asked_at: Instant::now(),
     };
@@ -149,7 +154,7 @@ parameters! {
         /// how long the server may take, such as `5s`; `wait` is not part of it
         #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
-        /// redirect to the leader (307) instead of forwarding the request, unless it has a token
+        /// redirect to the leader (307) instead of forwarding the request, unless it has a token or an `Origin`
         redirect: Option<bool>,
     }
 }
@@ -164,6 +169,10 @@ parameters! {
 /// queue when the wait is over, when the client closes the connection, or when its lease ends.
 /// During the wait, the server keeps a lease alive that it created for the lock. To wait for
 /// longer than one request may last, use `stay_queued`.
+///
+/// With `any` the name is a prefix. The request locks the first key with that prefix that nobody has
+/// locked, or waits for one. The lock is named after that key, and `entry` has its value. So the keys can
+/// be the jobs of a queue, or the slots of a semaphore.
 ///
 /// A client that was paused may believe that it still holds the lock. So send `token` with every
 /// write, as `Mmapd-Fence: NAME;TOKEN`: the write is rejected with 412 once another client holds
@@ -182,7 +191,7 @@ parameters! {
         (status = 200, body = LockHeld, description = "the lock is held"),
         (status = 404, description = "`not-found`: there is no such lease"),
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
-        (status = 409, description = "`conflict`: another client holds the lock and the wait is over, or the lease ended during the wait; `still-queued`: see `stay_queued`"),
+        (status = 409, description = "`conflict`: another client holds the lock, or no key is free, and the wait is over, or the lease ended during the wait; `still-queued`: see `stay_queued`"),
         (status = 413, description = "`too-large`: the body"),
         (status = 422, description = "`unprocessable`: the owner is too long, or the `Idempotency-Key` was used for another request; `over-quota`: the caller has too many leases and locks"),
         (status = 503, description = "`no-leader`, `rebuilding`; `draining`: the node is shutting down, which ends the wait"),
@@ -207,7 +216,14 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     let mut options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
     options.etcd = joins_etcd_queue(&head.headers)?;
+    if options.any && options.etcd {
+        let why =
+            "any cannot be combined with the etcd option, because etcd's clients do not lock keys";
+        return Err(ApiError::BadRequest(why.into()).into());
+    }
     options.has_idempotency_key = write.idempotency_key.is_some();
+    let reader = options.any.then(|| Reader::for_step(&context, options.permissions(&name)));
+    let reader = reader.transpose()?;
     let attempt = locks::request(&context, write, &name, &options).await?.result;
     InFlightPermit::exchange(&head.extensions, waiter);
     let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);
@@ -218,10 +234,20 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
         }
     };
     let waiting = Instant::now();
-    let claim = locks::claim(&context, &name, options, attempt, disconnected).await;
-    let held = claim.map(|claim| Json(lock_held(&name, claim)));
+    let acquired = locks::claim(&context, &name, options, attempt, disconnected).await;
+    let waited = Waited(waiting.elapsed());
+    let held = match (acquired, reader) {
+        (Ok(lock), Some(reader)) => {
+            let read =
+                AfterWrite { reader, key: lock.name.clone(), index: Some(lock.token), timeout };
+            let held = lock_held(lock);
+            read.respond(&context, move |entry| LockHeld { entry: Some(entry), ..held.clone() })
+                .await
+        }
+        (acquired, _) => acquired.map(|lock| Json(lock_held(lock)).into_response()),
+    };
     let mut response = held.map_err(HttpError).into_response();
-    response.extensions_mut().insert(Waited(waiting.elapsed()));
+    response.extensions_mut().insert(waited);
     Ok(response)
 }
 

@@ -7,7 +7,8 @@ use mmapd_http::request::extract::redirect_target;
 use service::{ApiError, RequestContext, member_names};
 
 /// The redirect to the leader, if the client asked for one. Requests with a token are never
-/// redirected, because clients drop the token when they change hosts.
+/// redirected, because clients drop the token when they change hosts. Nor are those of web pages, because a
+/// browser replaces their `Origin` with `null`.
 pub(crate) fn leader_redirect(
     context: &RequestContext,
     wanted: Option<bool>,
@@ -16,6 +17,7 @@ pub(crate) fn leader_redirect(
     if wanted != Some(true)
         || context.node().status().leader == Some(context.node().id())
         || context.origin.caller.has_token()
+        || context.origin.is_from_page
     {
         return Ok(None);
     }

@@ -29,8 +29,8 @@ const SHORT_RANGE_STEPS: u64 = 2 * STEPS_PER_UNIT;
 const SMALL: Cost = Cost::known(1);
 /// An operation on a range, which may use the whole budget of an entry.
 const RANGE: Cost = Cost { units: 32, uncertainty: UNCERTAINTY_MAX / 8 };
-/// An operation that may copy one long value, delete the keys of one lease, or find that a short
-/// range has grown.
+/// An operation that may copy one long value, delete the keys of one lease, pass over locked keys, or
+/// find that a short range has grown.
 const INDIRECT: Cost = Cost { units: 1, uncertainty: UNCERTAINTY_MAX / 64 };
 
 /// The cost of an entry that took `steps`.
@@ -59,7 +59,10 @@ pub(super) fn of(command: &Command, node: &Handle) -> Cost {
     } else if let Command::Batch(writes) = command {
         let puts = writes.iter().map(|write| write.put.as_ref());
         Cost::known(puts.map(|put| put.map_or(1, |put| of_value(&put.value))).sum())
-    } else if let Command::Touch { .. } | Command::Revoke { .. } | Command::Unlock { .. } = command
+    } else if let Command::Touch { .. }
+    | Command::Revoke { .. }
+    | Command::Unlock { .. }
+    | Command::LockAny { .. } = command
     {
         INDIRECT
     } else {

@@ -1,5 +1,6 @@
 //! Acquiring and releasing locks with a fair queue and fencing tokens.
 
+mod lines;
 mod queue;
 
 use std::time::Duration;
@@ -7,13 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::auth::required_for_any;
 use crate::context::RequestContext;
 use crate::error::ApiError;
 use crate::release::Releasing;
 use crate::writes::{Committed, WriteOptions, propose, typed};
 use credentials::auth::{Permission, Verb};
-use queue::{QueuedLock, WaitError};
-use state::{Applied, Claim, Command, KeyRange};
+pub(crate) use lines::Lines;
+use queue::{Place, QueuedLock, WaitError};
+use state::{Applied, Command, KeyLock, KeyRange};
 
 /// How long a conflict waits for this replica to learn the holder, in order to name it.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,21 +32,44 @@ pub struct LockOptions {
     pub wait: Option<Duration>,
     /// The place in the queue outlives the request.
     pub stay_queued: bool,
-    /// See [`Claim::etcd`].
+    /// See [`state::Claim::etcd`].
     pub etcd: bool,
+    /// The name is a prefix, and the request locks its first free key.
+    pub any: bool,
     /// A retry finds the same lease and the same place in the queue.
     pub has_idempotency_key: bool,
     /// When this node received the request.
     pub asked_at: Instant,
 }
 
+impl LockOptions {
+    /// What the request needs, also while it waits.
+    #[must_use]
+    pub fn permissions(&self, name: &[u8]) -> Vec<Permission> {
+        if self.any {
+            return required_for_any(name);
+        }
+        vec![Permission::new(Verb::Lock, KeyRange::key(name))]
+    }
+}
+
 /// The leader's result for a lock request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Attempt {
     /// Another client holds the lock, and the caller does not wait.
     Held { token: u64 },
-    /// The caller is in the queue. With a `token` it holds the lock.
-    Queued { ticket: u64, token: Option<u64>, lease: u64 },
+    /// The caller is in the queue, or holds a `lock`.
+    Queued { ticket: u64, lease: u64, lock: Option<KeyLock> },
+}
+
+/// A lock that the caller holds.
+#[derive(Clone, Debug)]
+pub struct Acquired {
+    pub name: Bytes,
+    pub ticket: u64,
+    pub token: u64,
+    pub lease: u64,
+    pub owner: String,
 }
 
 /// Requests a lock. [`claim`] then waits for it.
@@ -53,18 +79,25 @@ pub async fn request(
     name: &Bytes,
     lock: &LockOptions,
 ) -> Result<Committed<Attempt>, ApiError> {
-    let command = Command::Lock {
-        name: name.clone(),
-        lease: lock.lease,
-        ttl_ms: lock.ttl_ms,
-        owner: lock.owner.clone(),
-        queue: lock.wait.is_some(),
-        etcd: lock.etcd,
+    let LockOptions { lease, ttl_ms, etcd, .. } = *lock;
+    let (owner, queue) = (lock.owner.clone(), lock.wait.is_some());
+    let command = if lock.any {
+        Command::LockAny { prefix: name.clone(), lease, ttl_ms, owner, queue }
+    } else {
+        Command::Lock { name: name.clone(), lease, ttl_ms, owner, queue, etcd }
     };
     let committed = propose(context, options, command).await?;
+    if lock.any && committed.result == Applied::TooLarge {
+        let why = "too many keys with this prefix are locked: use several prefixes";
+        return Err(ApiError::Unprocessable(why.into()));
+    }
     typed!(committed,
-        Applied::Held { token } => Attempt::Held { token },
-        Applied::Locked { ticket, token, lease } => Attempt::Queued { ticket, token, lease })
+    Applied::Held { token } => Attempt::Held { token },
+    Applied::LockedAny { ticket, lease, lock } => Attempt::Queued { ticket, lease, lock },
+    Applied::Locked { ticket, token, lease } => {
+        let lock = token.map(|token| KeyLock { name: name.clone(), token });
+        Attempt::Queued { ticket, lease, lock }
+    })
 }
 
 /// Releases a lock or leaves its queue, and returns the revision. `ticket` may also be the token.
@@ -85,27 +118,23 @@ pub async fn claim(
     options: LockOptions,
     attempt: Attempt,
     disconnected: impl Future<Output = ()>,
-) -> Result<Claim, ApiError> {
-    let (ticket, token, lease) = match attempt {
-        Attempt::Queued { ticket, token, lease } => (ticket, token, lease),
+) -> Result<Acquired, ApiError> {
+    let (ticket, lease, lock) = match attempt {
+        Attempt::Queued { ticket, lease, lock } => (ticket, lease, lock),
         Attempt::Held { token } => {
             context.handle.reached(token, HOLDER_TIMEOUT).await;
             return Err(conflict(context, name, Some(token)));
         }
     };
-    match (token, options.wait) {
-        (Some(token), _) => Ok(Claim {
-            ticket,
-            token,
-            lease,
-            owner: options.owner,
-            since_ms: None,
-            etcd: options.etcd,
-        }),
+    match (lock, options.wait) {
+        (Some(KeyLock { name, token }), _) => {
+            Ok(Acquired { name, ticket, token, lease, owner: options.owner })
+        }
         // Another request with the same lease is waiting.
-        (None, None) => Err(conflict(context, name, None)),
+        (None, None) => Err(not_acquired(context, name, &options)),
         (None, Some(wait)) => {
-            let queued = QueuedLock::new(context, name.clone(), (ticket, lease), wait, &options);
+            let place = Place { name: name.clone(), ticket, lease, is_in_line: options.any };
+            let queued = QueuedLock::new(context, place, wait, &options);
             wait_in_queue(context, queued, name, &options, disconnected).await
         }
     }
@@ -117,14 +146,13 @@ async fn wait_in_queue(
     name: &[u8],
     options: &LockOptions,
     disconnected: impl Future<Output = ()>,
-) -> Result<Claim, ApiError> {
+) -> Result<Acquired, ApiError> {
     let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
-    let permissions = vec![Permission::new(Verb::Lock, KeyRange::key(name))];
     let leaving = context.leaving(Releasing::Requests);
     let waited = tokio::select! {
         biased;
-        error = context.until_revoked(permissions) => Err(WaitError::Revoked(error)),
-        waited = queued.wait(new_lease_ttl, disconnected, leaving) => waited,
+        error = context.until_revoked(options.permissions(name)) => Err(WaitError::Revoked(error)),
+        waited = queued.wait(&context.lines, new_lease_ttl, disconnected, leaving) => waited,
     };
     let wait_error = match waited {
         Ok(claim) => {
@@ -153,7 +181,7 @@ async fn wait_in_queue(
         WaitError::Draining => ApiError::shutting_down(),
         WaitError::TimedOut if stays => ApiError::StillQueued,
         WaitError::Removed | WaitError::TimedOut | WaitError::Disconnected => {
-            conflict(context, name, None)
+            not_acquired(context, name, options)
         }
     };
     if stays {
@@ -164,6 +192,10 @@ async fn wait_in_queue(
         ApiError::OutcomeUnknown("the request stays queued until its lease expires")
     })?;
     Err(why)
+}
+
+fn not_acquired(context: &RequestContext, name: &[u8], options: &LockOptions) -> ApiError {
+    if options.any { ApiError::of(Applied::NoFreeKey) } else { conflict(context, name, None) }
 }
 
 /// A conflict that names the holder, if this replica knows it. `token` is the one that the

@@ -16,34 +16,74 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::LockOptions;
+use super::{Acquired, Lines, LockOptions};
 use crate::error::ApiError;
 use crate::{RequestContext, log_late};
 use replica::node::{Handle, ReadError, WriteError};
 use replica::tasks;
-use state::{Applied, Awaited, Claim, Command};
+use state::{Applied, Awaited, Claim, Command, View};
+use store::StoreError;
 
-/// Pause before the next attempt to leave the queue, if the node could not take the command.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Pause before the next attempt, if the node could not take a command.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A node that notices a timeout this late was hung. No client retries on another node sooner.
 const LATE: Duration = Duration::from_secs(1);
 /// How long a node needs after a hang to detect disconnected clients.
 const NOTICE: Duration = Duration::from_millis(500);
 
-/// A place in the queue of a lock. It is released on drop.
+/// A place in the queue of a lock, or in the line of a prefix.
+pub(super) struct Place {
+    pub(super) name: Bytes,
+    pub(super) ticket: u64,
+    pub(super) lease: u64,
+    pub(super) is_in_line: bool,
+}
+
+impl Place {
+    /// What changes when the place gets its lock or is removed.
+    fn awaited(&self) -> Awaited<'_> {
+        let Self { name, ticket, .. } = self;
+        if self.is_in_line {
+            Awaited::PlaceInLine { prefix: name, ticket: *ticket }
+        } else {
+            Awaited::QueuedClaim { name, ticket: *ticket }
+        }
+    }
+
+    /// The claim, and the name of its lock or line.
+    fn read(&self, view: &View) -> Result<Option<(Bytes, Claim)>, StoreError> {
+        if !self.is_in_line {
+            return Ok(view
+                .claim(&self.name, self.ticket)?
+                .map(|claim| (self.name.clone(), claim)));
+        }
+        let found = view.claim_below(&self.name, self.lease)?;
+        let own = found.filter(|(_, claim)| claim.ticket == self.ticket);
+        Ok(own.map(|(key, claim)| (key.unwrap_or_else(|| self.name.clone()), claim)))
+    }
+
+    fn release(&self) -> Command {
+        let Self { ticket, lease, .. } = *self;
+        if self.is_in_line {
+            Command::LeaveLine { prefix: self.name.clone(), lease, ticket }
+        } else {
+            Command::Unlock { name: self.name.clone(), ticket }
+        }
+    }
+}
+
+/// Owns a place, and releases it on drop.
 pub(crate) struct QueuedLock {
     handle: Handle,
-    name: Bytes,
-    ticket: u64,
-    lease: u64,
+    place: Place,
     /// When the wait is over.
     deadline: Instant,
     /// From then on, the client may have retried on another node.
     late_at: Instant,
     /// Set if an earlier request with the same idempotency key has taken the place.
     replayed_at: Option<Instant>,
-    /// How long releasing the place may take.
-    release_timeout: Duration,
+    /// How long the node's own commands may take.
+    command_timeout: Duration,
     /// The client is responsible for the place, so it is not released on drop.
     is_claimed: bool,
 }
@@ -63,24 +103,21 @@ pub(crate) enum WaitError {
 }
 
 impl QueuedLock {
-    pub(crate) fn new(
+    pub(super) fn new(
         context: &RequestContext,
-        name: Bytes,
-        (ticket, lease): (u64, u64),
+        place: Place,
         wait: Duration,
         options: &LockOptions,
     ) -> Self {
         let now = Instant::now();
         Self {
             handle: context.handle.clone(),
-            name,
-            ticket,
-            lease,
+            place,
             deadline: now + wait,
             // The node may have hung while it proposed the request.
             late_at: options.asked_at + wait + LATE,
             replayed_at: context.origin.replay.get().map(|_| now),
-            release_timeout: context.config.limits.request_timeout,
+            command_timeout: context.config.limits.request_timeout,
             is_claimed: options.stay_queued,
         }
     }
@@ -96,14 +133,15 @@ impl QueuedLock {
     /// `new_lease_ttl` is set if the lease was created for the lock.
     pub(crate) async fn wait(
         &self,
+        lines: &Lines,
         new_lease_ttl: Option<Duration>,
         disconnected: impl Future<Output = ()>,
         leaving: impl Future<Output = ReadError>,
-    ) -> Result<Claim, WaitError> {
+    ) -> Result<Acquired, WaitError> {
         let mut disconnected = pin!(disconnected);
         let ended = tokio::select! {
             biased;
-            result = self.watch() => result,
+            result = self.watch(lines) => result,
             why = leaving => Err(WaitError::Unreadable(why.into())),
             () = &mut disconnected => Err(WaitError::Disconnected),
             () = sleep_until(self.deadline) => Err(WaitError::TimedOut),
@@ -117,34 +155,42 @@ impl QueuedLock {
         ended
     }
 
-    async fn watch(&self) -> Result<Claim, WaitError> {
+    async fn watch(&self, lines: &Lines) -> Result<Acquired, WaitError> {
+        let Place { name, ticket, is_in_line, .. } = &self.place;
         let mut applied = self.handle.applied();
         // Until then this replica does not know the place.
-        if applied.wait_for(|applied| *applied >= self.ticket).await.is_err() {
+        if applied.wait_for(|applied| applied >= ticket).await.is_err() {
             return Err(WaitError::Draining);
         }
+        tokio::select! {
+            biased;
+            acquired = self.until_acquired() => acquired,
+            never = lines.serve(&self.handle, name, self.command_timeout), if *is_in_line => match never {},
+        }
+    }
+
+    async fn until_acquired(&self) -> Result<Acquired, WaitError> {
         loop {
-            let place = Awaited::QueuedClaim { name: &self.name, ticket: self.ticket };
-            let written = self.handle.next_write(place);
-            match self.read_claim() {
-                Ok(None) => return Err(WaitError::Removed),
-                Ok(Some(claim)) if claim.token != 0 => return Ok(claim),
-                Ok(Some(_)) => {}
-                Err(error) => return Err(WaitError::Unreadable(error)),
+            let written = self.handle.next_write(self.place.awaited());
+            let found = self.read_claim().map_err(WaitError::Unreadable)?;
+            let (name, Claim { ticket, token, lease, owner, .. }) =
+                found.ok_or(WaitError::Removed)?;
+            if token != 0 {
+                return Ok(Acquired { name, ticket, token, lease, owner });
             }
             written.await;
         }
     }
 
-    fn read_claim(&self) -> Result<Option<Claim>, ApiError> {
-        Ok(self.handle.local_view()?.claim(&self.name, self.ticket)?)
+    fn read_claim(&self) -> Result<Option<(Bytes, Claim)>, ApiError> {
+        Ok(self.place.read(&self.handle.local_view()?)?)
     }
 
     async fn keep_alive(&self, ttl: Option<Duration>) -> Infallible {
         let Some(ttl) = ttl else { return std::future::pending().await };
         loop {
             sleep(ttl / 3).await;
-            let command = Command::KeepAlive { ids: vec![self.lease] };
+            let command = Command::KeepAlive { ids: vec![self.place.lease] };
             // If this keeps failing, the lease ends and the wait notices it.
             drop(self.handle.propose(command, ttl).await);
         }
@@ -163,15 +209,14 @@ impl QueuedLock {
         released
     }
 
-    /// Retries until `release_timeout`. Releasing a place twice does no harm.
+    /// Retries until `command_timeout`. Releasing a place twice does no harm.
     fn release(&self) -> impl Future<Output = Result<(), WriteError>> + use<> {
-        let (handle, name, ticket) = (self.handle.clone(), self.name.clone(), self.ticket);
-        let deadline = Instant::now() + self.release_timeout;
+        let (handle, command) = (self.handle.clone(), self.place.release());
+        let deadline = Instant::now() + self.command_timeout;
         async move {
             loop {
-                let command = Command::Unlock { name: name.clone(), ticket };
                 let left = deadline.saturating_duration_since(Instant::now());
-                match handle.propose(command, left).await {
+                match handle.propose(command.clone(), left).await {
                     Ok(Applied::Unlocked { .. } | Applied::NoLock) => return Ok(()),
                     Ok(_) => return Err(WriteError::Unknown("the leader did not understand")),
                     Err(error) if Instant::now() + RETRY_PAUSE >= deadline => return Err(error),

@@ -11,7 +11,8 @@ pub struct Increment {
     pub min: Option<i64>,
     /// It limits only a positive `by`.
     pub max: Option<i64>,
-    /// The time to live if the key is created. An existing key keeps its lifetime.
+    /// The time to live, unless the key has a TTL or a lease. Before [`crate::rules::COUNTER_TTLS`], it
+    /// applies only to a new key.
     pub ttl_ms: Option<u64>,
 }
 

@@ -24,7 +24,9 @@ pub const CONTENT_TYPE_MAX: usize = 255;
 /// Largest `Idempotency-Key` in bytes.
 pub const IDEMPOTENCY_KEY_MAX: usize = 255;
 /// Longest name of a lock in bytes.
-pub const LOCK_NAME_MAX: usize = 512;
+pub const LOCK_NAME_MAX: usize = KEY_MAX;
+/// The same before [`rules::LONG_LOCK_NAMES`].
+pub(crate) const SHORT_LOCK_NAME_MAX: usize = 512;
 /// Longest description of a lock's owner in bytes.
 pub const OWNER_MAX: usize = 1024;
 /// Longest name of a caller in bytes. [`Request::name_caller`] shortens longer ones.
@@ -104,6 +106,13 @@ impl Request {
         self.caller = (changes_keys && !name.is_empty()).then(|| Bytes::copy_from_slice(name));
     }
 
+    /// The oldest rules that support the command and its fence.
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        let of_fence = self.fence.as_ref().map(|fence| rules_of_lock(&fence.name));
+        self.command.rules().max(of_fence.unwrap_or_default())
+    }
+
     /// The oldest rules that support the fields which [`Self::restrict_to`] can remove.
     pub(crate) fn optional_rules(&self) -> Rules {
         let of_event = self.event.as_ref().map(|event| event.kind.rules()).unwrap_or_default();
@@ -157,6 +166,10 @@ impl Request {
     pub fn lease_scope(&self) -> Option<&Bytes> {
         self.owner.as_ref().map(|owner| self.effective_owner.as_ref().unwrap_or(owner))
     }
+}
+
+fn rules_of_lock(name: &[u8]) -> Rules {
+    if name.len() > SHORT_LOCK_NAME_MAX { rules::LONG_LOCK_NAMES } else { Rules::FIRST }
 }
 
 /// The idempotency key of a request, which stays the same across retries.
@@ -259,6 +272,13 @@ pub enum Command {
         /// The `ticket` or the `token` that [`Applied::Locked`] returned.
         ticket: u64,
     },
+    /// Lock the first free key with a prefix, or join the prefix's line: see `leases/lines.rs`. The other
+    /// fields are those of [`Command::Lock`].
+    LockAny { prefix: Bytes, lease: u64, ttl_ms: u64, owner: String, queue: bool },
+    /// Give free keys to the clients in a line. Only nodes propose this.
+    ServeLine { prefix: Bytes },
+    /// Leave a line, or release the key that the claim has got meanwhile. Only nodes propose this.
+    LeaveLine { prefix: Bytes, lease: u64, ticket: u64 },
     /// Apply several operations atomically.
     Txn(Txn),
     /// Independent writes, applied in order. No key occurs twice.
@@ -527,6 +547,9 @@ impl Command {
             | Self::Revoke { .. }
             | Self::Lock { .. }
             | Self::Unlock { .. }
+            | Self::LockAny { .. }
+            | Self::ServeLine { .. }
+            | Self::LeaveLine { .. }
             | Self::Sweep(_)
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
@@ -543,6 +566,9 @@ impl Command {
         if let Self::DeleteRange { range } = self {
             return if range.only_key().is_some() { None } else { Some(1) };
         }
+        if let Self::LockAny { .. } | Self::ServeLine { .. } = self {
+            return Some(1);
+        }
         let Self::Txn(txn) = self else { return None };
         let mut parts = 0;
         let mut deletes = 0;
@@ -558,6 +584,12 @@ impl Command {
     /// The oldest rules that support this command.
     #[must_use]
     pub fn rules(&self) -> Rules {
+        if let Self::Lock { name, .. } | Self::Unlock { name, .. } = self {
+            return rules_of_lock(name);
+        }
+        if let Self::LockAny { .. } | Self::ServeLine { .. } | Self::LeaveLine { .. } = self {
+            return rules::LOCK_ANY;
+        }
         if let Self::Quota { .. } = self {
             return rules::QUOTAS;
         }
@@ -595,14 +627,16 @@ impl Command {
     /// Whether the command can create a lease.
     #[must_use]
     pub fn creates_lease(&self) -> bool {
-        matches!(self, Self::Grant { .. } | Self::Lock { lease: 0, .. })
-            || matches!(self, Self::Txn(txn) if txn.any_step(|op| matches!(op, Op::Grant { .. })))
+        matches!(
+            self,
+            Self::Grant { .. } | Self::Lock { lease: 0, .. } | Self::LockAny { lease: 0, .. }
+        ) || matches!(self, Self::Txn(txn) if txn.any_step(|op| matches!(op, Op::Grant { .. })))
     }
 
     /// Whether the command can create something that an [`Allowance`] covers.
     #[must_use]
     pub fn needs_allowance(&self) -> bool {
-        matches!(self, Self::Lock { .. }) || self.creates_lease()
+        matches!(self, Self::Lock { .. } | Self::LockAny { .. }) || self.creates_lease()
     }
 
     /// The existing leases that the command renews, revokes or attaches something to, in all
@@ -617,7 +651,9 @@ impl Command {
         };
         match self {
             Self::KeepAlive { ids } => return ids.clone(),
-            Self::Revoke { id } | Self::Lock { lease: id @ 1.., .. } => return vec![*id],
+            Self::Revoke { id }
+            | Self::Lock { lease: id @ 1.., .. }
+            | Self::LockAny { lease: id @ 1.., .. } => return vec![*id],
             Self::Put { lifetime, .. } => add(*lifetime),
             Self::Batch(writes) => {
                 writes.iter().flat_map(|write| &write.put).for_each(|put| add(put.lifetime));
@@ -633,6 +669,9 @@ impl Command {
             | Self::Grant { .. }
             | Self::Lock { .. }
             | Self::Unlock { .. }
+            | Self::LockAny { .. }
+            | Self::ServeLine { .. }
+            | Self::LeaveLine { .. }
             | Self::Sweep(_)
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
@@ -667,7 +706,9 @@ impl Command {
     #[must_use]
     pub fn grows(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Grant { .. } | Self::Lock { .. } => true,
+            Self::Put { .. } | Self::Grant { .. } | Self::Lock { .. } | Self::LockAny { .. } => {
+                true
+            }
             Self::Txn(txn) => txn
                 .any_step(|op| matches!(op, Op::Put { .. } | Op::Grant { .. } | Op::Increment(_))),
             Self::Batch(writes) => writes.iter().any(|write| write.put.is_some()),
@@ -677,6 +718,8 @@ impl Command {
             | Self::KeepAlive { .. }
             | Self::Revoke { .. }
             | Self::Unlock { .. }
+            | Self::ServeLine { .. }
+            | Self::LeaveLine { .. }
             | Self::Sweep(_)
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
@@ -773,6 +816,18 @@ pub enum Applied {
         /// The lease that holds the lock or the place in the queue.
         lease: u64,
     },
+    /// A key was locked, or the request joined the line of its prefix.
+    LockedAny {
+        /// The revision of the request, which identifies it in the line and as the holder.
+        ticket: u64,
+        lease: u64,
+        /// `None`: still in the line.
+        lock: Option<KeyLock>,
+    },
+    /// No key with the prefix is free.
+    NoFreeKey,
+    /// A line has got the keys that were free.
+    LineServed,
     /// Another client holds the lock.
     Held {
         /// The current token.
@@ -863,6 +918,13 @@ pub enum Applied {
     WithoutValues(Box<Applied>),
     /// This binary cannot decode the entry, because a newer binary wrote it. Nothing changed.
     Unknown,
+}
+
+/// The lock on a key that [`Command::LockAny`] has chosen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyLock {
+    pub name: Bytes,
+    pub token: u64,
 }
 
 /// The result of writing a key.

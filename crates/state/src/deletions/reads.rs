@@ -201,6 +201,19 @@ impl Deletions {
         self.visit_at(source, range, u64::MAX, false, visit)
     }
 
+    /// Like [`Deletions::visit`], but reads long values only if a deletion is unfinished.
+    pub(crate) fn visit_keys(
+        &self,
+        source: &mut impl Source,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        if self.is_empty() {
+            return source.visit_keys(Tree::Kv, range.bounds(), visit);
+        }
+        self.visit(source, range, |key, _| Ok(visit(key)))
+    }
+
     /// Like [`Deletions::visit`], without the keys deleted up to `revision`, and in any direction.
     pub(crate) fn visit_at<E: From<StoreError>>(
         &self,

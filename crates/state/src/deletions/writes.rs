@@ -9,6 +9,7 @@ use crate::command::KeyRange;
 use crate::history::reason::{Cause, Reason};
 use crate::keys::txn::Answers;
 use crate::leases::claims::lease_locks_prefix;
+use crate::leases::lines::lease_places_prefix;
 use crate::leases::{ENDING, attached_prefix};
 use crate::record::OwnedRecord;
 use crate::state::{Current, State};
@@ -21,6 +22,15 @@ pub(crate) struct DeletedKeys {
     pub(crate) count: u64,
     /// The previous records that fit in the response, if they were requested.
     pub(crate) prev: Vec<(Bytes, OwnedRecord)>,
+}
+
+/// What a revoked lease leaves to the sweeps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remains {
+    Key,
+    Claim,
+    /// In a line: see `leases/lines.rs`.
+    Place,
 }
 
 impl State<'_, '_> {
@@ -229,7 +239,8 @@ impl State<'_, '_> {
                 return Ok(false);
             }
         }
-        for _ in self.collect_prefix(Tree::Meta, &lease_locks_prefix(id), budget.keys + 1)? {
+        let locks = self.collect_prefix(Tree::Meta, &lease_locks_prefix(id), budget.keys + 1)?;
+        for _ in 0..locks.len() + self.lines_of(id, budget.keys + 1)?.len() {
             if !budget.take(0) {
                 return Ok(false);
             }
@@ -314,7 +325,12 @@ impl State<'_, '_> {
     /// Removes a revoked lease's remaining keys and claims, starting at `next`. Returns where to
     /// resume, or `None` when done.
     fn remove_remains(&mut self, id: u64, mut next: Bytes) -> Result<Option<Bytes>, StoreError> {
-        for (prefix, is_key) in [(attached_prefix(id), true), (lease_locks_prefix(id), false)] {
+        let indexes = [
+            (attached_prefix(id), Remains::Key),
+            (lease_locks_prefix(id), Remains::Claim),
+            (lease_places_prefix(id), Remains::Place),
+        ];
+        for (prefix, kind) in indexes {
             let mut bounds = prefix_bounds(&prefix);
             loop {
                 bounds.0 = Bound::Included(prefix.as_slice().max(&next[..]).to_vec());
@@ -324,12 +340,14 @@ impl State<'_, '_> {
                 }
                 for (stored_key, _) in pairs {
                     let name = stored_key.get(prefix.len()..).unwrap_or_default();
-                    let current = if is_key { self.unfiltered(name)? } else { None };
+                    let current = if kind == Remains::Key { self.unfiltered(name)? } else { None };
                     if !self.budget.take(current.as_ref().map_or(0, Current::len)) {
                         return Ok(Some(next));
                     }
-                    if !is_key {
+                    if kind == Remains::Claim {
                         self.release_if_ended(id, name)?;
+                    } else if kind == Remains::Place {
+                        self.leave_line_if_ended(id, name)?;
                     } else if let Some(current) = current
                         && let Some(place) = self.deletions.find(name, &current.record(name)?)
                     {
@@ -373,9 +391,10 @@ impl State<'_, '_> {
         Ok(true)
     }
 
-    /// Stores what this entry has changed in the quotas and the unfinished deletions.
+    /// Stores what this entry has changed in the quotas, and in the trimmed and unfinished deletions.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
         self.store_quota_counters()?;
+        self.store_trimmed()?;
         for deletion in std::mem::take(&mut self.deletions.0) {
             let stored_key = deletion_key(deletion.revision);
             let old = deletion.stored.as_deref();

@@ -46,10 +46,12 @@
 
 pub(crate) mod changed_keys;
 pub(crate) mod past;
+mod quiet;
 pub(crate) mod reason;
+pub(crate) mod trimmed;
 
 use std::num::NonZeroU64;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -347,6 +349,10 @@ pub(crate) enum Before<'a> {
 }
 
 impl Before<'_> {
+    fn has_record(&self) -> bool {
+        matches!(self, Self::Stored(_) | Self::Moved { .. })
+    }
+
     /// The previous event of the key. The history may have dropped it.
     pub(crate) fn written_by(&self) -> Result<EventId, StoreError> {
         match self {
@@ -656,26 +662,6 @@ impl<'a> History<'a> {
         'a: 'r,
     {
         Ok(self.state_at(key, end_of(revision), arena)?.record)
-    }
-
-    /// The revisions at which the key had the record that it had at the history's start, if it existed then.
-    pub(crate) fn oldest_lifetime(
-        &self,
-        key: &[u8],
-    ) -> Result<Option<RangeInclusive<u64>>, StoreError> {
-        let arena = &Arena::default();
-        let DbState { revision, compact_revision, .. } = *self.snapshot.state();
-        let KeyState { record: current, event: newest } = self.newest(key, arena)?;
-        let first = first_after(key, newest, end_of(compact_revision), |at| self.event(at, arena))?;
-        let (record, replaced_at) = match first {
-            Some((at, event)) => (self.before(at, &event, arena)?, Some(at.0)),
-            None => (current, current.and_then(|it| self.deletions.deleted_at(key, &it))),
-        };
-        let last = replaced_at.map_or(revision, |at| at - 1);
-        if last < compact_revision {
-            return Ok(None);
-        }
-        Ok(record.map(|it| it.mod_revision..=last))
     }
 
     /// The time of an event of `revision`: that of the record that it wrote, or else of its cause.

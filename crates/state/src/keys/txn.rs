@@ -250,19 +250,21 @@ impl<'d> State<'_, 'd> {
     ) -> Result<Result<Vec<Sum>, Applied>, Stopped> {
         let mut sums = Vec::new();
         let now_ms = self.now_ms;
+        let adds_ttls = self.txn.state().rules >= crate::rules::COUNTER_TTLS;
         for (place, op) in ops.iter().enumerate() {
             let Op::Increment(increment) = op else { continue };
             let key = increment.key.clone();
             let mut existing = None;
+            let mut keep = Keep::NOTHING;
             self.keys().visit(&KeyRange::key(&key), |_, record| {
                 meter.hold(record.value.len())?;
                 let left_ms = record.expiry_ms.saturating_sub(now_ms);
                 let sum =
                     increment.sum(record.value, left_ms.max(u64::from(record.expiry_ms != 0)));
                 existing = Some((sum, record.content_type.to_owned()));
+                keep.lifetime = !adds_ttls || record.expiry_ms != 0 || record.lease != 0;
                 Ok(false)
             })?;
-            let keep = Keep { value: false, lifetime: existing.is_some() };
             let (sum, content_type) = existing
                 .unwrap_or_else(|| (increment.sum(b"0", 0), Increment::CONTENT_TYPE.to_owned()));
             let value = match sum {

@@ -62,6 +62,25 @@ impl State<'_, '_> {
     /// Charges the caller for the new pair with the key `charged`.
     pub(crate) fn charge_for(&mut self, charged: &[u8], bytes: u64) -> Result<(), StoreError> {
         let Some(Allowance { payer, .. }) = self.request.allowance else { return Ok(()) };
+        self.add_charge(charged, Charge { payer, bytes })
+    }
+
+    /// Makes the payer of a removed pair pay for its successor. The limit does not apply.
+    pub(crate) fn move_charge(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+        bytes: u64,
+    ) -> Result<(), StoreError> {
+        let Some(Charge { payer, .. }) = self.remove_charge(from)? else { return Ok(()) };
+        self.add_charge(to, Charge { payer, bytes })
+    }
+
+    fn add_charge(
+        &mut self,
+        charged: &[u8],
+        Charge { payer, bytes }: Charge,
+    ) -> Result<(), StoreError> {
         let charge = [payer, bytes].map(u64::to_le_bytes);
         self.set(Tree::Meta, &charge_key(charged), charge.as_flattened(), None)?;
         let total = self.total_of(payer)?;
@@ -70,17 +89,22 @@ impl State<'_, '_> {
 
     /// Refunds the charge for a removed pair, if it had one.
     pub(crate) fn refund(&mut self, charged: &[u8]) -> Result<(), StoreError> {
+        self.remove_charge(charged).map(drop)
+    }
+
+    fn remove_charge(&mut self, charged: &[u8]) -> Result<Option<Charge>, StoreError> {
         if self.txn.state().rules < rules::ALLOWANCES {
-            return Ok(());
+            return Ok(None);
         }
         let key = charge_key(charged);
         let Some(stored) = self.unmetered(|state| state.txn.get(Tree::Meta, &key))? else {
-            return Ok(());
+            return Ok(None);
         };
         let Charge { payer, bytes } = Charge::decode(&stored).ok_or_else(|| corrupt("charge"))?;
         self.unset(Tree::Meta, &key, &stored)?;
         let total = self.total_of(payer)?;
-        self.replace_total(payer, total, total.saturating_sub(bytes))
+        self.replace_total(payer, total, total.saturating_sub(bytes))?;
+        Ok(Some(Charge { payer, bytes }))
     }
 
     fn total_of(&mut self, payer: u64) -> Result<u64, StoreError> {

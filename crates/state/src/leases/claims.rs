@@ -10,15 +10,18 @@
 //!
 //! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
 //! rules 4 the byte [`TIMED`] and a time (u64) come before the owner. Since rules 12 the byte
-//! [`ETCD`] may precede these.
+//! [`ETCD`], or [`ANY`] and a length (u16), may precede these.
 
 use crate::meta_prefix::MetaPrefix;
-use crate::trees::tree_key;
+use crate::trees::{corrupt, tree_key};
+use store::StoreError;
 
 /// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
 const TIMED: u8 = 0xff;
 /// Marks a claim with [`Claim::etcd`]. This byte is invalid in UTF-8 too.
 const ETCD: u8 = 0xfe;
+/// Marks a claim with [`Claim::prefix_len`]. This byte is invalid in UTF-8 too.
+const ANY: u8 = 0xfd;
 
 /// The holder of a lock, or a client in its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub struct Claim {
     pub since_ms: Option<u64>,
     /// The client also queues as etcd's clients do, once it has this lock: see `contenders.rs`.
     pub etcd: bool,
+    /// The client has asked for any key with a prefix of this length: see `lines.rs`.
+    pub prefix_len: Option<usize>,
 }
 
 impl Claim {
@@ -43,7 +48,16 @@ impl Claim {
         let numbers = [self.ticket, self.token, self.lease].map(u64::to_le_bytes);
         let time = self.since_ms.map(|ms| [&[TIMED][..], &ms.to_le_bytes()].concat());
         let etcd: &[u8] = if self.etcd { &[ETCD] } else { &[] };
-        [numbers.as_flattened(), etcd, &time.unwrap_or_default(), self.owner.as_bytes()].concat()
+        let any = self.prefix_len.map(|len| {
+            [&[ANY][..], &u16::try_from(len).expect("names are short").to_le_bytes()].concat()
+        });
+        let (any, time) = (any.unwrap_or_default(), time.unwrap_or_default());
+        [numbers.as_flattened(), etcd, &any, &time, self.owner.as_bytes()].concat()
+    }
+
+    /// Like [`Self::decode`], for a pair that must be a claim.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, StoreError> {
+        Self::decode(bytes).ok_or_else(|| corrupt("lock"))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -51,6 +65,13 @@ impl Claim {
         let (token, rest) = rest.split_first_chunk::<8>()?;
         let (lease, rest) = rest.split_first_chunk::<8>()?;
         let (etcd, rest) = rest.strip_prefix(&[ETCD]).map_or((false, rest), |rest| (true, rest));
+        let (prefix_len, rest) = match rest.strip_prefix(&[ANY]) {
+            Some(rest) => {
+                let (len, rest) = rest.split_first_chunk()?;
+                (Some(usize::from(u16::from_le_bytes(*len))), rest)
+            }
+            None => (None, rest),
+        };
         let (since_ms, owner) = match rest.strip_prefix(&[TIMED]) {
             Some(rest) => {
                 let (time, owner) = rest.split_first_chunk::<8>()?;
@@ -65,6 +86,7 @@ impl Claim {
             owner: String::from_utf8(owner.to_vec()).ok()?,
             since_ms,
             etcd,
+            prefix_len,
         })
     }
 }

@@ -17,7 +17,7 @@ use store::{StoreError, Tree};
 impl State<'_, '_> {
     fn claim(&mut self, stored_key: &[u8]) -> Result<Option<Claim>, StoreError> {
         let Some(bytes) = self.txn.get(Tree::Meta, stored_key)? else { return Ok(None) };
-        Claim::decode(&bytes).map(Some).ok_or_else(|| corrupt("lock"))
+        Claim::parse(&bytes).map(Some)
     }
 
     /// The holder of a lock, after releasing any claims of revoked leases.
@@ -95,22 +95,10 @@ impl State<'_, '_> {
             return Ok(Applied::HeldByEtcd);
         }
         let ticket = self.revision;
-        // `unlock` revokes a lease whose id was generated from the ticket, so a client-chosen id
-        // must not collide with those.
-        if self.lease_ids(ticket).any(|id| id == lease) {
-            return Ok(Applied::LeaseExists { id: ticket });
-        }
         let bytes = claim_bytes(name, owner);
-        let growth = if lease == 0 { bytes + LEASE_BYTES } else { bytes };
-        if let Some(rejection) = self.check_allowance(growth)? {
-            return Ok(rejection);
-        }
-        let lease = if lease != 0 {
-            lease
-        } else if let Some(id) = self.draw_lease_id()? {
-            self.grant(id, ttl_ms)?.id
-        } else {
-            return Ok(Applied::LeaseExists { id: ticket });
+        let lease = match self.lease_for_claim(lease, ttl_ms, bytes)? {
+            Ok(lease) => lease,
+            Err(rejection) => return Ok(rejection),
         };
         if self.deletions.has_keys_of(lease) {
             // An earlier lease with this id may still be in the queue.
@@ -119,7 +107,7 @@ impl State<'_, '_> {
         let token = if held.is_some() || waits_for_etcd { 0 } else { ticket };
         let owner = owner.to_owned();
         let since_ms = self.claim_time();
-        let claim = Claim { ticket, token, lease, owner, since_ms, etcd };
+        let claim = Claim { ticket, token, lease, owner, since_ms, etcd, prefix_len: None };
         let at = if token == 0 { waiting_key(name, ticket) } else { lock_key(name) };
         self.set(Tree::Meta, &at, &claim.encode(), None)?;
         let owned = lease_lock_key(lease, name);
@@ -130,6 +118,40 @@ impl State<'_, '_> {
             self.grant_if_free(name)?;
         }
         Ok(Applied::Locked { ticket, token: (token != 0).then_some(token), lease })
+    }
+
+    /// The lease for a new claim of `bytes`, which is created if `lease` is 0.
+    pub(super) fn lease_for_claim(
+        &mut self,
+        lease: u64,
+        ttl_ms: u64,
+        bytes: u64,
+    ) -> Result<Result<u64, Applied>, StoreError> {
+        let ticket = self.revision;
+        // `unlock` revokes a lease whose id was generated from the ticket, so a client-chosen id
+        // must not collide with those.
+        if self.lease_ids(ticket).any(|id| id == lease) {
+            return Ok(Err(Applied::LeaseExists { id: ticket }));
+        }
+        let growth = if lease == 0 { bytes + LEASE_BYTES } else { bytes };
+        if let Some(rejection) = self.check_allowance(growth)? {
+            return Ok(Err(rejection));
+        }
+        if lease != 0 {
+            return Ok(Ok(lease));
+        }
+        let Some(id) = self.draw_lease_id()? else {
+            return Ok(Err(Applied::LeaseExists { id: ticket }));
+        };
+        Ok(Ok(self.grant(id, ttl_ms)?.id))
+    }
+
+    /// Ends the lease of a removed claim, if it was created for that claim.
+    pub(super) fn end_own_lease(&mut self, claim: &Claim) -> Result<(), StoreError> {
+        if self.lease_ids(claim.ticket).any(|id| id == claim.lease) {
+            self.end(claim.lease)?;
+        }
+        Ok(())
     }
 
     /// Applies [`Command::Unlock`](crate::Command::Unlock).
@@ -143,10 +165,7 @@ impl State<'_, '_> {
             return Ok(Applied::NoLock);
         };
         self.release(name, &claim)?;
-        if self.lease_ids(claim.ticket).any(|id| id == claim.lease) {
-            // The lease was created for this lock.
-            self.end(claim.lease)?;
-        }
+        self.end_own_lease(&claim)?;
         Ok(Applied::Unlocked { revision: self.revision })
     }
 
@@ -189,10 +208,10 @@ impl State<'_, '_> {
 
     fn first_waiter(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
         let first = self.collect_prefix(Tree::Meta, &queue_prefix(name), 1)?.pop();
-        first.map(|(_, stored)| Claim::decode(&stored).ok_or_else(|| corrupt("lock"))).transpose()
+        first.map(|(_, stored)| Claim::parse(&stored)).transpose()
     }
 
-    /// Removes up to `most` claims of a lease that has ended.
+    /// Removes up to `most` claims of a lease that has ended, and as many of its places in lines.
     pub(crate) fn release_claims(&mut self, lease: u64, most: usize) -> Result<(), StoreError> {
         let prefix = lease_locks_prefix(lease);
         for (stored_key, _) in self.collect_prefix(Tree::Meta, &prefix, most)? {
@@ -200,6 +219,6 @@ impl State<'_, '_> {
             let claim = self.claim_of(lease, name)?.ok_or_else(|| corrupt("lock"))?;
             self.release(name, &claim)?;
         }
-        Ok(())
+        self.leave_lines(lease, most)
     }
 }

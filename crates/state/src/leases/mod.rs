@@ -8,6 +8,7 @@
 pub(crate) mod allowance;
 pub(crate) mod claims;
 pub(crate) mod contenders;
+pub(crate) mod lines;
 mod locks;
 mod writes;
 

@@ -40,6 +40,32 @@ fn a_deferred_deletion_wakes_the_waiters_of_the_keys_that_it_hides() {
 }
 
 #[test]
+fn a_write_wakes_the_waiters_of_all_its_prefixes_and_no_others() {
+    let mut machine = Machine::with_rules(RULES);
+    let prefixes = ["j", "j/", "j/a", "j/ab", "j/b", "j/b/", "k"];
+    let awaited = prefixes.map(|prefix| Awaited::KeysBelow(prefix.as_bytes()));
+    for key in ["a", "j", "j/", "j/aa", "j/abc", "j/b", "j/b0", "j/c", "j0", "z"] {
+        let command = put(key.as_bytes(), b"", Lifetime::Endless);
+        assert_eq!(
+            woken(&mut machine, awaited, command),
+            prefixes.map(|it| key.starts_with(it)),
+            "{key}"
+        );
+    }
+    let lock = Command::LockAny {
+        prefix: "j/".into(),
+        lease: 0,
+        ttl_ms: 50,
+        owner: String::new(),
+        queue: false,
+    };
+    let Applied::LockedAny { lease, .. } = machine.run(lock) else { panic!("no claim") };
+    let locks = [Awaited::LocksBelow(b"j/"), Awaited::LocksBelow(b"k")];
+    assert_eq!(woken(&mut machine, locks, Command::KeepAlive { ids: vec![lease] }), [false, false]);
+    assert_eq!(woken(&mut machine, locks, Command::Revoke { id: lease }), [true, false]);
+}
+
+#[test]
 fn a_lock_wakes_only_the_waiter_whose_place_changes() {
     let mut machine = Machine::with_rules(RULES);
     let name = Bytes::from("jobs");

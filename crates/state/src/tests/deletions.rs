@@ -182,7 +182,7 @@ fn an_answer_with_the_deleted_records_is_limited() {
     assert_eq!(machine.tree(Tree::Replaced).len(), 4);
     assert!(machine.view().get_at(&[3], before).unwrap().unwrap().value == half);
     sweep_all(&mut machine, Sweep { history_bytes: 0, ..keep_all() });
-    assert_eq!(machine.tree(Tree::Replaced), []);
+    machine.assert_only_spans_are_replaced();
 }
 
 #[test]

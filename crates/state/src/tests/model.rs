@@ -273,6 +273,9 @@ impl Model {
             }
             Command::Quota { .. } => unreachable!("tests/quotas.rs models quotas"),
             Command::Catalog { .. } => unreachable!("tests/catalog.rs covers the catalog"),
+            Command::LockAny { .. } | Command::ServeLine { .. } | Command::LeaveLine { .. } => {
+                unreachable!("tests/lines.rs has a model of lines")
+            }
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;
                 Applied::Alarmed {
@@ -541,6 +544,7 @@ impl Model {
             owner: owner.to_owned(),
             since_ms: (self.rules >= Rules(4)).then_some(self.now_ms),
             etcd: false,
+            prefix_len: None,
         };
         self.locks.entry(name.clone()).or_default().push(claim);
         Applied::Locked { ticket: index, token, lease }

@@ -20,7 +20,7 @@ impl Names {
         let keys = ["a", "ab", "ab\0", "abc", "b", "b/1", "b/2"].map(|key| key.into());
         let bytes = [vec![0xff], vec![0xff, 0xff], long(KEY_MAX), long(KEY_MAX - 1)];
         let keys = keys.into_iter().chain(bytes.map(Bytes::from)).collect();
-        let locks = [b"l".to_vec(), b"l\0\0".to_vec(), vec![b'n'; LOCK_NAME_MAX]];
+        let locks = [b"l".to_vec(), b"l\0\0".to_vec(), vec![b'n'; command::SHORT_LOCK_NAME_MAX]];
         let idempotency = [b"1".to_vec(), b"12".to_vec(), vec![b'o'; IDEMPOTENCY_KEY_MAX]];
         Self {
             keys,
@@ -705,11 +705,13 @@ fn empty(machine: &mut Machine) {
     }
     machine.time_ms += 1;
     machine.run(all);
-    for tree in Tree::ALL {
+    for tree in Tree::ALL.into_iter().filter(|tree| *tree != Tree::Replaced) {
         assert_eq!(machine.tree(tree), [], "{tree:?} is empty");
     }
+    machine.assert_only_spans_are_replaced();
+    machine.assert_consistent();
     let state = machine.db.state();
-    assert_eq!((state.digest, state.history_bytes, state.session_bytes), (0, 0, 0));
+    assert_eq!((state.history_bytes, state.session_bytes), (0, 0));
 }
 
 #[test]

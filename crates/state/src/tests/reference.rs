@@ -16,6 +16,7 @@ pub(super) const SMALL_LIMITS: Limits = Limits {
     expire_keys: 4,
     split_unfinished: 3,
     count_keys: 2,
+    trimmed_spans: 8,
     // The models do not predict rejections. `bounded_work.rs` tests those.
     ..Limits::PRODUCTION
 };

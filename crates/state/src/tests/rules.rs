@@ -695,3 +695,26 @@ fn a_lock_from_before_rules_4_passes_on_and_leaves_nothing_behind() {
     machine.run(unlock(b"a", first + 1));
     assert_eq!(machine.digest(), empty);
 }
+
+#[test]
+fn an_increment_gives_its_ttl_to_a_key_without_a_lifetime() {
+    use crate::rules::COUNTER_TTLS;
+
+    // The key's expiry and lease afterwards.
+    for (rules, lifetime, max, expected) in [
+        (COUNTER_TTLS, Lifetime::Endless, None, (1500, 0)),
+        (COUNTER_TTLS, Lifetime::Endless, Some(1), (0, 0)),
+        (COUNTER_TTLS, Lifetime::Ttl(70), None, (1070, 0)),
+        (COUNTER_TTLS, Lifetime::Lease(7), None, (0, 7)),
+        (COUNTER_TTLS.prev(), Lifetime::Endless, None, (0, 0)),
+    ] {
+        let mut machine = Machine::with_rules(rules);
+        machine.run(Command::Grant { id: 7, ttl_ms: 50 });
+        machine.run(put(b"n", b"1", lifetime));
+        let increment = Increment { key: "n".into(), by: 1, min: None, max, ttl_ms: Some(500) };
+        machine.run(Command::Txn(Txn { then: vec![Op::Increment(increment)], ..Txn::default() }));
+        let record = machine.get(b"n").unwrap();
+        assert_eq!((record.expiry_ms, record.lease), expected, "{rules:?} {lifetime:?} {max:?}");
+        machine.assert_consistent();
+    }
+}

@@ -83,7 +83,7 @@ pub use meta::DbState;
 pub use page::{KEY_MAX, VALUE_MAX};
 pub use steps::Steps;
 pub use waiters::NextWrite;
-use waiters::{KeyHash, Waiters};
+use waiters::{Waiters, WrittenKeys};
 
 /// The trees of a database. Their number is fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -251,7 +251,12 @@ impl Published {
 
     /// Waits for a snapshot in which this key may differ from the newest one.
     pub fn next_write(&self, tree: Tree, key: &[u8]) -> NextWrite {
-        self.waiters.add(KeyHash::of(tree, key))
+        self.waiters.add_for_key(tree, key)
+    }
+
+    /// Like [`Self::next_write`], for any key with this prefix.
+    pub fn next_write_below(&self, tree: Tree, prefix: &[u8]) -> NextWrite {
+        self.waiters.add_for_prefix(tree, prefix)
     }
 
     /// Publishes a snapshot in which any key may have changed.
@@ -261,7 +266,7 @@ impl Published {
     }
 
     /// Publishes the result of a batch.
-    fn advance(&self, snapshot: Arc<Snapshot>, written: &[KeyHash]) {
+    fn advance(&self, snapshot: Arc<Snapshot>, written: &WrittenKeys) {
         // A deferred deletion hides keys before it removes them.
         if snapshot.state.deletions > 0 {
             return self.set(snapshot);

@@ -17,7 +17,7 @@ use super::prefetch::Locations;
 use super::scan::Cursor;
 use super::steps::{LONG_VALUE, Steps, WRITTEN_BYTES_PER_STEP};
 use super::tree::{self, DetachedValue, OldValue, PageBatch, TreeWriter};
-use super::waiters::KeyHash;
+use super::waiters::WrittenKeys;
 use super::{Db, DbState, Snapshot, Tree};
 use crate::disk::map::PAGE;
 use crate::error::StoreError;
@@ -42,7 +42,7 @@ pub struct Txn<'a> {
     /// Puts and deletes in [`Tree::Kv`] since the last savepoint.
     changes: i64,
     /// The keys that were written since the last savepoint, to wake their waiters.
-    written_keys: Vec<KeyHash>,
+    written_keys: WrittenKeys,
 }
 
 /// Keys and their values.
@@ -65,7 +65,7 @@ impl<'a> Txn<'a> {
             paid: BTreeSet::new(),
             is_preview: false,
             changes: 0,
-            written_keys: Vec::new(),
+            written_keys: WrittenKeys::new(),
             db,
         }
     }
@@ -296,7 +296,7 @@ impl Txn<'_> {
         assert!(value.len() <= VALUE_MAX, "the caller checks values");
         self.written += Steps::SEEK + (value.len() / WRITTEN_BYTES_PER_STEP) as u64;
         self.changes += i64::from(tree == Tree::Kv);
-        self.written_keys.push(KeyHash::of(tree, key));
+        self.written_keys.push(tree, key);
     }
 
     /// Returns whether the value was stored as a patch.
@@ -313,7 +313,7 @@ impl Txn<'_> {
     /// `Corrupt`, or `Full` when the address space is used up.
     pub fn delete(&mut self, tree: Tree, key: &[u8]) -> Result<bool, StoreError> {
         self.changes += i64::from(tree == Tree::Kv);
-        self.written_keys.push(KeyHash::of(tree, key));
+        self.written_keys.push(tree, key);
         self.written += Steps::SEEK;
         self.change(tree, |work, root| work.delete(root, key))
     }
@@ -342,7 +342,8 @@ impl Txn<'_> {
         successor: Option<&[u8]>,
     ) -> Result<bool, StoreError> {
         assert!(!new_key.is_empty() && new_key.len() <= KEY_MAX, "the caller checks keys");
-        self.written_keys.extend([KeyHash::of(from, key), KeyHash::of(to, new_key)]);
+        self.written_keys.push(from, key);
+        self.written_keys.push(to, new_key);
         let mut moved: Option<DetachedValue> = None;
         let old = OldValue::Detach(&mut moved);
         if let Some(value) = successor {

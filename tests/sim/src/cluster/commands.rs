@@ -178,6 +178,14 @@ impl Sim {
         if self.is_running(node) && has_contenders && self.rng.below(3) == 0 {
             self.contend(node)?;
         }
+        if self.is_running(node)
+            && self.model.rules >= state::rules::LOCK_ANY
+            && self.rng.below(2) == 0
+        {
+            let prefixes = ["", "0", "00", "1", "17"].map(|rest| format!("{PREFIX}{rest}").into());
+            let command = self.model.at(u64::MAX).draw_for_worker(&mut self.rng, &prefixes);
+            self.send_modelled(node, command)?;
+        }
         if !self.is_running(node) {
             return Ok(());
         }
@@ -185,6 +193,11 @@ impl Sim {
         let can_increment = self.model.rules >= state::rules::INCREMENTS;
         let command =
             Draw { rng: &mut self.rng, state: self.model.at(u64::MAX), can_increment }.command(nth);
+        self.send_modelled(node, command)
+    }
+
+    fn send_modelled(&mut self, node: usize, command: Command) -> Result<(), Violation> {
+        let nth = self.sent.len();
         let mut request = Request::from(command.clone());
         request.name_caller(["", "ann", "bob", "deploy"][nth % 4]);
         let payload = request.encode();
@@ -215,10 +228,28 @@ impl Sim {
             Applied::Txn { results, .. } if results.iter().any(is_nested) => {
                 self.report.nested_txns += 1
             }
+            Applied::LockedAny { ticket, lock: Some(lock), .. } => {
+                self.report.keys_from_lines += u64::from(lock.token > ticket);
+            }
             Applied::Swept { .. } => self.report.history_compactions += 1,
             Applied::Alarmed { .. } => self.report.alarms += 1,
             _ => {}
         }
+    }
+
+    /// Returns a change that a watch of a key or a group would miss, if it resumed from before the history.
+    fn resume_watches(&mut self, view: &View) -> Result<Option<String>, StoreError> {
+        let Some(start) = view.compact_revision().checked_sub(1 + self.rng.below(60)) else {
+            return Ok(None);
+        };
+        let mut ranges = Vec::new();
+        for group in (0..GROUPS).map(|group| format!("{PREFIX}{group}")) {
+            ranges.push(KeyRange::prefix(group.as_bytes()));
+            ranges.extend((0..8).map(|nth| KeyRange::key(format!("{group}{nth}").as_bytes())));
+        }
+        let resumed = self.model.resume_watches(view, &ranges, start)?;
+        self.report.resumed_watches += resumed.as_ref().unwrap_or(&0);
+        Ok(resumed.err())
     }
 
     /// Advances the model to the entry that the node has applied, and compares the two.
@@ -262,7 +293,11 @@ impl Sim {
         let query =
             Draw { rng: &mut self.rng, state: self.model.at(applied), can_increment: false }
                 .query();
-        let why = match self.model.compare(&view, &query, self.rng.below(20)) {
+        let compared = match self.model.compare(&view, &query, self.rng.below(20)) {
+            Ok(None) => self.resume_watches(&view).map_err(Stopped::Store),
+            other => other,
+        };
+        let why = match compared {
             Ok(None) => return Ok(()),
             Err(Stopped::Store(StoreError::Corrupt { .. })) if self.plan.rot => return Ok(()),
             Ok(Some(difference)) => difference,

@@ -47,7 +47,8 @@ impl IoFaultReport {
         self.rejected_writes += other.rejected_writes;
     }
 
-    pub(crate) fn assert_exercised(&self, seeds: u64) {
+    /// A rejection occurs about once in a hundred seeds, so it may be one of `further` ones.
+    pub(crate) fn assert_exercised(&self, seeds: u64, mut further: impl Iterator<Item = Self>) {
         assert!(self.failed_writes > seeds / 2, "writes failed: {self:?}");
         assert!(self.failed_syncs > seeds / 4, "so did syncs: {self:?}");
         assert!(self.failed_name_changes > seeds / 20, "and changes of names: {self:?}");
@@ -55,7 +56,10 @@ impl IoFaultReport {
         assert!(self.waiting_elections > seeds, "and so did elections: {self:?}");
         assert!(self.used_reserves > seeds / 4, "reserves were released: {self:?}");
         assert!(self.delayed_writes > 0, "writes waited at a full leader: {self:?}");
-        assert!(self.rejected_writes > 0, "and were rejected there: {self:?}");
+        assert!(
+            self.rejected_writes > 0 || further.any(|it| it.rejected_writes > 0),
+            "and were rejected there: {self:?}"
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! A model of the keys below [`PREFIX`], their leases, compaction, alarms and quotas.
+//! A model of the keys below [`PREFIX`], their leases and locks, compaction, alarms and quotas.
 //!
 //! Equal digests only prove that all nodes do the same. The model shows that they do the right
 //! thing: it applies the committed commands of `commands.rs` to a plain map and deletes at once.
@@ -6,13 +6,17 @@
 
 #[path = "../../../../crates/state/src/tests/reference.rs"]
 mod reference;
+#[path = "../../../../crates/state/src/tests/reference_lines.rs"]
+mod reference_lines;
 
 use std::collections::BTreeSet;
 
 use reference::{Keys, SMALL_LIMITS, found, succeeds, usage};
+use reference_lines::Lines;
 use state::{
     ChangeBudget, ChangeLimit, ChangePosition, Compare, CounterFault, Found, Granted, Increment,
-    Kind, Meter, OpResult, Order, OverQuota, OwnedRecord, Query, Stopped, Subject, Usage, View,
+    KeyLock, Kind, Meter, OpResult, Order, OverQuota, OwnedRecord, Query, Stopped, Subject,
+    TTL_MAX_MS, Usage, View,
 };
 
 use super::events::EventModel;
@@ -27,6 +31,7 @@ pub(crate) const SMALL: Limits = SMALL_LIMITS;
 pub(super) struct Version {
     pub(super) keys: Keys,
     pub(super) leases: BTreeSet<u64>,
+    lines: Lines,
     alarms: BTreeSet<u64>,
     /// Limits by prefix. Each allows no new key or any number, so that a rejection does not depend
     /// on the progress of sweeps.
@@ -154,8 +159,34 @@ impl Model {
         } else if !view.alarms()?.iter().eq(&now.alarms) {
             Some(format!("the alarms are not {:?}", now.alarms))
         } else {
-            None
+            now.lines.difference(view, &now.keys, &all.range)?
         })
+    }
+
+    /// Resumes watches of `ranges` from a revision that has left the history. Returns how many may continue
+    /// although they watch no single existing key, or else a change that one of them would miss.
+    pub(super) fn resume_watches(
+        &self,
+        view: &View,
+        ranges: &[KeyRange],
+        start: u64,
+    ) -> Result<Result<u64, String>, StoreError> {
+        let changes = self.changes(start, view.revision());
+        let mut resumed = 0;
+        for range in ranges {
+            let Some(last) = view.unchanged_until(range, start)? else { continue };
+            if let Some(missed) =
+                changes.iter().find(|(revision, key, ..)| *revision <= last && range.contains(key))
+            {
+                return Ok(Err(format!(
+                    "a watch of {range:?} skips from {start} to {last}, and misses {missed:?}"
+                )));
+            }
+            resumed += u64::from(
+                range.only_key().is_none_or(|key| !self.at(start).keys.contains_key(key)),
+            );
+        }
+        Ok(Ok(resumed))
     }
 
     /// Revision, key, whether it was written, and caller, for each change after `after` up to `last`.
@@ -175,8 +206,16 @@ impl Model {
 }
 
 impl Version {
+    /// The next command of the workers that lock any key with one of these prefixes.
+    pub(super) fn draw_for_worker(&self, rng: &mut Rng, prefixes: &[Bytes]) -> Command {
+        self.lines.draw(rng, prefixes)
+    }
+
     /// A result has revision 0 if the entry changed no key: see [`normalize`].
     fn execute(&mut self, index: u64, command: &Command) -> Applied {
+        if let Some(result) = self.lines.execute(index, &self.keys, command) {
+            return result;
+        }
         match command {
             Command::Batch(writes) => {
                 let write = |write| self.within_quotas(|version| version.write(index, write));

@@ -65,7 +65,7 @@ parameters! {
         /// how long the server may take for each 256 writes, such as `5s`
         #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
-        /// redirect to the leader (307) instead of forwarding the request, unless it has a token
+        /// redirect to the leader (307) instead of forwarding the request, unless it has a token or an `Origin`
         redirect: Option<bool>,
     }
 }

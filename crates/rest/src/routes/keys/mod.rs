@@ -1,5 +1,6 @@
 //! `/v1/keys/{key}`: writes to a single key. `read.rs` has the reads.
 
+pub(crate) mod after_write;
 pub(crate) mod delete_range;
 pub(crate) mod envelope;
 pub(crate) mod lines;
@@ -19,6 +20,7 @@ use utoipa::openapi::path::{Parameter, ParameterIn};
 use crate::declared::{Declared, routes};
 use crate::routes::redirect::leader_redirect;
 use crate::routes::write::{WriteHeaders, lifetime, ttl_ms, write_options};
+use after_write::AfterWrite;
 use api::answers::{Deleted, Touched, Written};
 use api::encoding::{encode_key, id_text};
 use api::requests::Patch;
@@ -30,7 +32,7 @@ use mmapd_http::request::problem::{HttpError, etag};
 use mmapd_http::request::schemas;
 use mmapd_http::request::{extract, json_body};
 use service::keys::{Deletion, Expiry, Put};
-use service::{ApiError, Committed, RequestContext, keys};
+use service::{ApiError, Committed, Reader, RequestContext, keys};
 use state::{CONTENT_TYPE_MAX, Content, KeyRange};
 
 pub(crate) use envelope::RawValue;
@@ -217,6 +219,13 @@ pub(crate) async fn delete(
     Ok(counted_response(share, Json(Deleted { deleted, revision, prev }).into_response()))
 }
 
+parameters! {
+    PatchParameters {
+        /// return the key with its value too, which needs the permission `read`
+        prev: Option<bool>,
+    }
+}
+
 /// Change a key's TTL
 ///
 /// Sets another TTL, from now on, or removes it. The value, the version and the revision stay the
@@ -225,6 +234,7 @@ pub(crate) async fn delete(
     patch, path = "/v1/keys/{key}", operation_id = "patchKey", tag = "keys",
     params(
         KeyInPath,
+        PatchParameters,
         Forwarding,
         ("If-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
         ("If-None-Match" = Option<String>, Header, description = "`*`, or revisions in double quotes such as `\"42\"`"),
@@ -247,7 +257,7 @@ pub(crate) async fn patch(
 ) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
-    let Forwarding { timeout, redirect } = query(&head.uri)?;
+    let (own, Forwarding { timeout, redirect }) = query::<(PatchParameters, _)>(&head.uri)?;
     let timeout = context.timeout(timeout)?;
     let conditions = extract::conditions(&head.headers)?;
     if !is_merge_patch(&head.headers) {
@@ -259,6 +269,8 @@ pub(crate) async fn patch(
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
+    let read = || Reader::for_step(&context, [Permission::new(Verb::Read, KeyRange::key(&key))]);
+    let reader = (own.prev == Some(true)).then(read).transpose()?;
     let body = extract::body(&head.headers, body, PATCH_MAX, &context.config.http).await?;
     let ttl_ms = read_patch(&body)?;
     let options = write_options(&head.headers, timeout)?;
@@ -268,11 +280,16 @@ pub(crate) async fn patch(
             .map_err(|error| extract::explain_weak_tag(error, &head.headers))?;
     let Expiry { mod_revision, lease, ttl_ms } = result;
     let tag = [(header::ETAG, etag(mod_revision))];
+    let read = reader.map(|reader| AfterWrite { reader, key: key.clone(), index: None, timeout });
     let (key, key_b64) = encode_key(&key);
     let lease_text = id_text(lease);
     let (lease, ttl) = (optional_lease(lease), ttl_ms.and_then(format_ttl));
-    let touched = Touched { key, key_b64, mod_revision, lease, lease_text, ttl };
-    Ok(counted_response(share, (tag, Json(touched)).into_response()))
+    let touched = Touched { key, key_b64, mod_revision, lease, lease_text, ttl, prev: None };
+    let Some(read) = read else {
+        return Ok(counted_response(share, (tag, Json(touched)).into_response()));
+    };
+    let response = read.respond(&context, move |prev| Touched { prev, ..touched.clone() }).await?;
+    Ok((tag, response).into_response())
 }
 
 fn is_merge_patch(headers: &HeaderMap) -> bool {

@@ -332,6 +332,9 @@ const CATALOG: u8 = 18;
 const QUOTA: u8 = 20;
 const SWEEP_WITH_MIN: u8 = 21;
 const LOCK_WITH_ETCD: u8 = 22;
+const LOCK_ANY: u8 = 23;
+const SERVE_LINE: u8 = 24;
+const LEAVE_LINE: u8 = 25;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -389,6 +392,22 @@ impl Code for Command {
                 out.push(UNLOCK);
                 name.put(out);
                 ticket.put(out);
+            }
+            Self::LockAny { prefix, lease, ttl_ms, owner, queue } => {
+                out.push(LOCK_ANY);
+                prefix.put(out);
+                (*lease, *ttl_ms).put(out);
+                put_bytes(owner.as_bytes(), out);
+                queue.put(out);
+            }
+            Self::ServeLine { prefix } => {
+                out.push(SERVE_LINE);
+                prefix.put(out);
+            }
+            Self::LeaveLine { prefix, lease, ticket } => {
+                out.push(LEAVE_LINE);
+                prefix.put(out);
+                (*lease, *ticket).put(out);
             }
             Self::Txn(txn) => {
                 out.push(if txn.whole { WHOLE_TXN } else { TXN });
@@ -471,6 +490,19 @@ impl Code for Command {
             },
             UNLOCK => Self::Unlock {
                 name: input.bytes_of(1..=LOCK_NAME_MAX)?,
+                ticket: u64::parse(input)?,
+            },
+            LOCK_ANY => Self::LockAny {
+                prefix: input.key()?,
+                lease: u64::parse(input)?,
+                ttl_ms: u64::parse(input)?,
+                owner: input.text(OWNER_MAX)?,
+                queue: bool::parse(input)?,
+            },
+            SERVE_LINE => Self::ServeLine { prefix: input.key()? },
+            LEAVE_LINE => Self::LeaveLine {
+                prefix: input.key()?,
+                lease: u64::parse(input)?,
                 ticket: u64::parse(input)?,
             },
             TXN => Self::Txn(Txn::parse(input)?),
@@ -781,6 +813,15 @@ mod tests {
             Command::Compact { revision: 3 },
             Command::CompactBefore { revision: 3 },
             Command::Alarm { member: 2, raised: true },
+            Command::LockAny {
+                prefix: "jobs/".into(),
+                lease: 3,
+                ttl_ms: 4,
+                owner: "me".into(),
+                queue: true,
+            },
+            Command::ServeLine { prefix: "jobs/".into() },
+            Command::LeaveLine { prefix: "jobs/".into(), lease: 3, ticket: 4 },
             Command::Quota { prefix: "a/".into(), limit: Some(Usage { bytes: 9, keys: 2 }) },
             Command::Catalog {
                 table: Table::Enrollment,

@@ -7,7 +7,7 @@ use super::{Code, Input, whole};
 use crate::command::increment::CounterFault;
 use crate::command::query::Found;
 use crate::command::usage::OverQuota;
-use crate::command::{Applied, Granted, OpResult, Written};
+use crate::command::{Applied, Granted, KeyLock, OpResult, Written};
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {
@@ -35,6 +35,16 @@ impl Code for Granted {
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
         Some(Self { id: u64::parse(input)?, ttl_ms: u64::parse(input)? })
+    }
+}
+
+impl Code for KeyLock {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.name.put(out);
+        self.token.put(out);
+    }
+    fn parse(input: &mut Input<'_>) -> Option<Self> {
+        Some(Self { name: input.key()?, token: u64::parse(input)? })
     }
 }
 
@@ -226,6 +236,12 @@ impl Applied {
                 key.put(out);
                 fault.put(out);
             }
+            Self::LockedAny { ticket, lease, lock } => {
+                numbers(36, &[*ticket, *lease]);
+                lock.put(out);
+            }
+            Self::NoFreeKey => out.push(37),
+            Self::LineServed => out.push(38),
             Self::HeldByEtcd => out.push(34),
             Self::Excluded { name } => {
                 out.push(35);
@@ -307,6 +323,13 @@ impl Applied {
             32 => Self::OverAllowance { limit: u64::parse(input)?, actual: u64::parse(input)? },
             33 => Self::NotIncremented { key: input.key()?, fault: CounterFault::parse(input)? },
             34 => Self::HeldByEtcd,
+            36 => Self::LockedAny {
+                ticket: u64::parse(input)?,
+                lease: u64::parse(input)?,
+                lock: Option::parse(input)?,
+            },
+            37 => Self::NoFreeKey,
+            38 => Self::LineServed,
             35 => Self::Excluded { name: input.key()? },
             27 => Self::Cataloged { version: u64::parse(input)? },
             25 => Self::Alarmed { changed: bool::parse(input)? },
@@ -364,6 +387,13 @@ mod tests {
             Applied::KeptAlive { ttls_ms: vec![None, Some(3)] },
             Applied::Revoked { deleted: 4, revision: 5 },
             Applied::Locked { ticket: 3, token: Some(4), lease: 5 },
+            Applied::LockedAny {
+                ticket: 3,
+                lease: 5,
+                lock: Some(KeyLock { name: "a".into(), token: 4 }),
+            },
+            Applied::NoFreeKey,
+            Applied::LineServed,
             Applied::Held { token: 4 },
             Applied::Unlocked { revision: 9 },
             Applied::Txn {
