@@ -22,6 +22,7 @@ SCHEMAS = [
     "Page",
     "Past",
     "Problem",
+    "Touched",
     "TxnAnswer",
     "TxnRequest",
     "WatchChange",
@@ -32,6 +33,9 @@ BLOCKING = {
     r"\b__a(enter|exit|iter|next)__": r"__\1__",
     r"\ba(next|close|read|iter_bytes)\(": r"\1(",
     r"Async(?=HTTPTransport|Iterator|Iteration|ExitStack)": "",
+    # Only the asyncio `update` takes an async function.
+    r"(?s)    @overload\n.*?\.\.\.\n\n": "",
+    r"Awaitable\[T\] \| ": "",
     r"\bpush_async_callback\b": "callback",
     r"\bhandle_async_request\b": "handle_request",
 }

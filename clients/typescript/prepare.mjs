@@ -10,7 +10,7 @@ function include(name) {
   schemas[name] = components.schemas[name];
   for (const [, other] of JSON.stringify(schemas[name]).matchAll(/#\/components\/schemas\/(\w+)/g)) include(other);
 }
-"Deleted IncrementRequest LeaseMade LockHeld LockRequest Page Past Problem TxnAnswer TxnRequest WatchChange"
+"Deleted IncrementRequest LeaseMade LockHeld LockRequest Page Past Problem Touched TxnAnswer TxnRequest WatchChange"
   .split(" ")
   .forEach(include);
 

@@ -81,7 +81,7 @@ export class Client extends Keys implements AsyncDisposable {
 
   /** Acquires a lock, and renews it in the background. Locks are fair and not reentrant. */
   async lock(name: Key, options: LockOptions = {}): Promise<Lock> {
-    this.session.check("lock", "write", options, LOCK_OPTIONS);
+    this.session.check("lock", "write", options, `any ${LOCK_OPTIONS}`);
     return acquire(this.session, name, options);
   }
 
@@ -98,7 +98,7 @@ export class Client extends Keys implements AsyncDisposable {
   }
 
   /** Waits to become the leader, who holds the lock `name` and keeps `value` in the key `name`. */
-  async elect(name: Key, value: Value, options: LockOptions = {}): Promise<Lock> {
+  async elect(name: Key, value: Value, options: Omit<LockOptions, "any"> = {}): Promise<Lock> {
     if (value === undefined) throw new TypeError("a candidate needs a value");
     this.session.check("elect", "write", options, LOCK_OPTIONS);
     return acquire(this.session, name, options, value);

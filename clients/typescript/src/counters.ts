@@ -11,7 +11,7 @@ export interface IncrementOptions {
   min?: number;
   /** Fails with `BoundFailedError` if the increment is positive and the sum is above this. */
   max?: number;
-  /** If the increment creates the key, deletes it after this many milliseconds. */
+  /** Deletes the key after this many milliseconds, unless it has a TTL or a lease already. */
   ttl?: number;
 }
 

@@ -19,7 +19,7 @@ import type { Session } from "./session.js";
 import { backoff, now, sleep } from "./time.js";
 import type { Call, Reply } from "./transport.js";
 import { Compare, mistakesOf, Op, resultOf, type Txn, type TxnResult, type ValueOptions } from "./txn.js";
-import { Entry, JSON_TYPE, type Key, keyText, toJson, type Value, type Version } from "./values.js";
+import { duration, Entry, JSON_TYPE, type Key, keyText, toJson, type Value, type Version } from "./values.js";
 
 export interface WriteOptions extends RequestOptions {
   /** Replaces the random key, so that a later call or another process can retry the write. */
@@ -45,7 +45,7 @@ const READ_OPTIONS = "revision consistency";
 const RANGE_OPTIONS = `start end ${READ_OPTIONS}`;
 const SCAN_OPTIONS = `limit reverse keysOnly ${RANGE_OPTIONS}`;
 const DELETE_OPTIONS = "ifRevision idempotencyKey";
-const PUT_OPTIONS = `ttl lease contentType ${DELETE_OPTIONS}`;
+const PUT_OPTIONS = `ttl lease keepLifetime contentType ${DELETE_OPTIONS}`;
 const HISTORY_PAGE = 100;
 
 /** The operations that a client and a held lock share. A lock's writes are fenced. */
@@ -74,6 +74,25 @@ export class Keys {
   async swap(key: Key, value: Value, options: ValueOptions & ConditionalOptions = {}): Promise<Entry | undefined> {
     const call = this.session.call("swap", "write", options, PUT_OPTIONS);
     return this.#replace(key, putRequest(this.session.prefix.full(key), value, options), options, call);
+  }
+
+  /**
+   * Gives a key a new TTL in milliseconds from now on, and reads it. Returns undefined if it does not exist.
+   * The key keeps its revision, and leaves its lease if it has one.
+   */
+  async touch(key: Key, ttl: number, options: RequestOptions = {}): Promise<Entry | undefined> {
+    const call = this.session.call("touch", "write", options);
+    if (typeof ttl !== "number") throw new TypeError(`\`ttl\` must be a number of milliseconds, not ${typeof ttl}`);
+    const route = named("PATCH", "keys", this.session.prefix.full(key), { prev: "true" });
+    const headers = { "content-type": "application/merge-patch+json" };
+    try {
+      const request = { ...route, headers, body: toJson({ ttl: duration(ttl) }) };
+      const { prev } = (await this.write<Schema["Touched"]>(request, {}, call)).body;
+      return prev ? this.session.prefix.entryWithTtl(prev) : undefined;
+    } catch (error) {
+      if (error instanceof NotFoundError && !call.signal?.aborted) return undefined;
+      throw error;
+    }
   }
 
   /** Deletes a key, and returns whether it existed. */
@@ -229,7 +248,7 @@ export class Keys {
     const request = { ...named("GET", "keys", prefix.full(key), { revision, consistency }), origin };
     try {
       const { body, cluster } = await transport.send<Schema["Envelope"]>(request, call);
-      return { entry: prefix.entry(body), cluster };
+      return { entry: prefix.entryWithTtl(body), cluster };
     } catch (error) {
       if (error instanceof NotFoundError && !call.signal?.aborted) return { entry: undefined, cluster: error.cluster };
       throw error;

@@ -4,7 +4,8 @@ import { LockLostError, MmapdError, PreconditionFailedError } from "./errors.js"
 import { LossNotice } from "./notice.js";
 import type { CallOptions } from "./options.js";
 import { OtherClusterError, recast } from "./protocol.js";
-import { Renewer } from "./renewer.js";
+import { type KeyClaim, Renewer } from "./renewer.js";
+import type { Schema } from "./schema.js";
 import { Resource, type Session } from "./session.js";
 import { now, sleepUntil } from "./time.js";
 
@@ -30,9 +31,9 @@ export class Lease extends Resource {
   #checksAtClose = false;
 
   /** @internal */
-  constructor(session: Session, ttl?: number, deadline?: number) {
+  constructor(session: Session, ttl?: number, deadline?: number, claim?: KeyClaim) {
     super(session);
-    this.#renewer = new Renewer(session.transport, ttl);
+    this.#renewer = new Renewer(session.transport, ttl, claim);
     this.#deadline = deadline;
   }
 
@@ -64,6 +65,11 @@ export class Lease extends Resource {
   /** @internal */
   get origin(): string | undefined {
     return this.#renewer.origin;
+  }
+
+  /** @internal The lock with which the lease was created. */
+  get held(): Schema["LockHeld"] | undefined {
+    return this.#renewer.held;
   }
 
   /** @internal Makes renewals fail once the lock is no longer held. */
@@ -107,8 +113,9 @@ export class Lease extends Resource {
   /** @internal */
   protected async stop(): Promise<void> {
     await Promise.all(this.#tasks);
-    if (this.#checksAtClose) await this.#checkFence();
-    await this.#renewer.revoke();
+    // The release of a lock that has created its lease tells whether it was still held.
+    if (this.#checksAtClose && !this.held) await this.#checkFence();
+    await this.#renewer.revoke(this.#checksAtClose && this.held ? this.onLoss : undefined);
     const { leases } = this.session.transport.clusters;
     if (leases.get(this.id) === this) leases.delete(this.id);
   }

@@ -18,7 +18,7 @@ import type { Schema } from "./schema.js";
 import type { Session } from "./session.js";
 import { now, sleep } from "./time.js";
 import type { Call, Reply } from "./transport.js";
-import { duration, type Key, keyText, percentEncode, toJson, type Value } from "./values.js";
+import { duration, type Entry, type Key, keyText, percentEncode, toJson, type Value } from "./values.js";
 
 export interface LockOptions extends LeaseOptions, LossOptions<Lock> {
   /**
@@ -33,6 +33,8 @@ export interface LockOptions extends LeaseOptions, LossOptions<Lock> {
   owner?: string;
   /** Queues together with etcd clients of this name, so that they wait instead of failing. */
   etcd?: boolean;
+  /** Takes the name as a prefix, and locks the first key with it that nobody has locked. See `Lock.entry`. */
+  any?: boolean;
 }
 
 /** A held lock. Writes through it throw `LockLostError`, and change nothing, once the lock is no longer held. */
@@ -42,18 +44,26 @@ export class Lock extends Keys implements AsyncDisposable {
   readonly token: number;
   readonly lease: Lease;
   readonly #fence: Record<string, string>;
+  readonly #entry?: Entry;
   /** Undefined if it depends on whether the program has seen the loss. */
   #isStrict?: boolean;
   #loss?: unknown;
   #isReleased = false;
 
   /** @internal */
-  constructor(session: Session, name: Key, token: number, lease: Lease) {
+  constructor(session: Session, name: Key, token: number, lease: Lease, entry?: Entry) {
     super(session);
+    this.#entry = entry;
     this.name = keyText(name);
     this.token = token;
     this.lease = lease;
     this.#fence = { "mmapd-fence": `${percentEncode(session.prefix.full(name))};${token}` };
+  }
+
+  /** The key that the option `any` has locked, as it was read after the grant. It is also the lock's `name`. */
+  get entry(): Entry {
+    if (!this.#entry) throw new TypeError("only a lock with the option `any` has an entry");
+    return this.#entry;
   }
 
   /** Aborts before the lock can have expired, within a third of the TTL after an eviction, or when it is released. */
@@ -136,6 +146,24 @@ export class Lock extends Keys implements AsyncDisposable {
   }
 }
 
+/** Undefined if the key was deleted after it was locked. */
+function lockOfKey(session: Session, held: Schema["LockHeld"] | undefined, lease: Lease): Lock | undefined {
+  if (!held?.entry) return undefined;
+  const entry = session.prefix.entryWithTtl(held.entry);
+  return new Lock(session, entry.key, held.token, lease, entry);
+}
+
+/** Locks a key with one request. Throws `ConflictError` if none is free. */
+async function lockFreeKey(session: Session, prefix: Key, options: LockOptions, deadline: number): Promise<Lock> {
+  const claim = { prefix: session.prefix.full(prefix), owner: options.owner };
+  for (;;) {
+    const lease = await new Lease(session, options.ttl, deadline, claim).open(options.signal);
+    const lock = lockOfKey(session, lease.held, lease);
+    if (lock && !lease.lost) return lock.monitor(options);
+    await lease.close();
+  }
+}
+
 /**
  * Queues under a new lease until the lock is held. Revoking the lease leaves the queue or releases the lock.
  * @internal
@@ -147,7 +175,16 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
   if (options.etcd) route.headers = { "mmapd-etcd-queue": "true" };
   const end = now() + timeout;
   const grace = new Grace(transport);
-  let lease = await new Lease(session, ttl, Math.min(timeout + transport.timeout, transport.deadline)).open(signal);
+  const deadline = Math.min(timeout + transport.timeout, transport.deadline);
+  if (options.any) {
+    if (options.etcd) throw new TypeError("`any` cannot be combined with `etcd`");
+    try {
+      return await lockFreeKey(session, name, options, deadline);
+    } catch (error) {
+      if (!(error instanceof ConflictError) || now() >= end) throw error;
+    }
+  }
+  let lease = await new Lease(session, ttl, deadline).open(signal);
   try {
     for (;;) {
       try {
@@ -156,12 +193,18 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
           lease = await new Lease(session, ttl, transport.timeout).open(signal);
         }
         const wait = Math.max(Math.min(end - now(), transport.timeout), 0);
-        const body: Schema["LockRequest"] = { lease: lease.id, owner };
+        const body: Schema["LockRequest"] = { lease: lease.id, owner, any: options.any || undefined };
         if (wait) Object.assign(body, { wait: duration(wait), stay_queued: true });
         // Requests with the same lease share one place in the queue, so they need no idempotency key.
         const request = { ...route, body: toJson(body), wait, deadline: transport.timeout, origin: lease.origin };
         const held = await transport.send<Schema["LockHeld"]>(request, { signal, isUrgent: true });
-        const lock = new Lock(session, name, held.body.token, lease);
+        const lock = options.any
+          ? lockOfKey(session, held.body, lease)
+          : new Lock(session, name, held.body.token, lease);
+        if (!lock) {
+          await lease.close();
+          continue;
+        }
         if (options.etcd) await lock.excludeEtcd(proclaim === undefined ? (owner ?? "") : proclaim, end, signal);
         if (proclaim !== undefined) await lock.proclaim(proclaim, signal);
         if (!lease.lost) return lock.monitor(options);
@@ -176,9 +219,8 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
         if (!isExpected || signal?.aborted) throw error;
         const isQueued = error instanceof ConflictError && error.code === "still-queued";
         if (now() >= end) {
-          throw isQueued
-            ? new ConflictError(`another client still holds the lock "${keyText(name)}" after ${timeout} ms`)
-            : error;
+          const why = options.any ? "no key is free below" : "another client still holds the lock";
+          throw isQueued ? new ConflictError(`${why} "${keyText(name)}" after ${timeout} ms`) : error;
         }
         if (error instanceof UnavailableError)
           await sleep(Math.min(Math.max(error.retryAfter, 100), end - now()), signal);

@@ -10,7 +10,7 @@ export interface ClientOptions {
   token?: string | (() => string | Promise<string>);
   /** Limits one attempt at one node. The default is 5 s, and the maximum the server's `limits.max_timeout`. */
   timeout?: number;
-  /** No retry starts after this time. The default is 30 s. */
+  /** A request fails after this time, even during an attempt. The default is 30 s. 0 allows one whole attempt. */
   deadline?: number;
   /** A watch leaves a node that is silent for so long. The default is 30 s. It must exceed the server's `watch.progress`. */
   idleTimeout?: number;
@@ -27,7 +27,7 @@ export interface CallOptions {
 }
 
 export interface RequestOptions extends CallOptions {
-  /** Replaces the client's `deadline`, and also ends a running attempt. The call then fails with `UnavailableError`. */
+  /** Replaces the client's `deadline`, and includes the wait for a connection. The call then fails with `UnavailableError`. */
   timeout?: number;
 }
 
@@ -59,13 +59,13 @@ export function optionsOf(target: Target): ConnectOptions {
 }
 
 /** Reads ignore these, so that a caller can spread one object into reads and writes. */
-const OF_WRITES = "ifRevision idempotencyKey ttl lease contentType min max timeout".split(" ");
+const OF_WRITES = "ifRevision idempotencyKey ttl lease keepLifetime contentType min max timeout".split(" ");
 /** Any call accepts these while they are undefined. */
 const OPTIONAL = [
   ...NAMES,
   ...OF_WRITES.filter((name) => name !== "ifRevision"),
-  ..."signal revision consistency start end limit reverse keysOnly before after previous keepLifetime".split(" "),
-  ..."onChange onError staleStart fallback schema allowEmpty owner strict onLost etcd".split(" "),
+  ..."signal revision consistency start end limit reverse keysOnly before after previous".split(" "),
+  ..."onChange onError staleStart fallback schema allowEmpty owner strict onLost etcd any".split(" "),
 ];
 
 export type Access = "read" | "write";

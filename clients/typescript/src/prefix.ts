@@ -61,6 +61,10 @@ export class Prefix {
     return new Entry(this.#relative(body), body);
   }
 
+  entryWithTtl(body: Schema["Envelope"]): Entry {
+    return new Entry(this.#relative(body), body, body.ttl);
+  }
+
   change(body: Schema["WatchEvent"]): Change {
     const key = this.#relative(body);
     const entry = body.type === "put" ? new Entry(key, body) : undefined;

@@ -33,6 +33,8 @@ export interface Request {
   backsOff?: boolean;
   /** Replaces the client's deadline. */
   deadline?: number;
+  /** When the deadline ends an attempt. The transport sets it. */
+  cutoff?: number;
   /** How long the server may hold the request in a queue. */
   wait?: number;
   /** The cluster that issued the request's revision, cursor, lease or fence. */
@@ -60,9 +62,13 @@ export function named(method: string, route: Route, name: Key, query: Query = {}
   return { method, path: `/v1/${route}/`, query: { [route === "locks" ? "name" : "key"]: name, ...query } };
 }
 
-export function putRequest(key: Key, value: Value, { ttl, lease, contentType }: ValueOptions): Request {
+export function putRequest(key: Key, value: Value, { ttl, lease, keepLifetime, contentType }: ValueOptions): Request {
   const [body, type] = encode(value);
-  const request = named("PUT", "keys", key, { ttl: ttl === undefined ? undefined : duration(ttl), lease });
+  const request = named("PUT", "keys", key, {
+    ttl: ttl === undefined ? undefined : duration(ttl),
+    lease,
+    keep_lifetime: keepLifetime ? "true" : undefined,
+  });
   return { ...request, body, headers: { "content-type": contentType ?? type } };
 }
 

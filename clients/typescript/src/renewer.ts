@@ -1,11 +1,11 @@
 // The requests that grant, renew and revoke a lease. They bypass the queue.
 
 import { NotFoundError, UnauthenticatedError, UnavailableError } from "./errors.js";
-import { asWrite, OtherClusterError, type Request, type ResponseHeaders } from "./protocol.js";
+import { asWrite, named, OtherClusterError, type Request, type ResponseHeaders } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { now, sleep, sleepUntil } from "./time.js";
 import type { Transport } from "./transport.js";
-import { duration, toJson } from "./values.js";
+import { duration, fromBase64, toJson } from "./values.js";
 
 /** The part of the TTL for which the client relies on a renewal. The rest covers late timers and clock drift. */
 const TRUSTED = 0.95;
@@ -13,6 +13,12 @@ const TRUSTED = 0.95;
 /** Whether an error says that the cluster does not have the lease. */
 export function isGone(error: unknown): boolean {
   return error instanceof NotFoundError || error instanceof OtherClusterError;
+}
+
+/** A request for any key of a prefix, which creates the lease of its lock. That lease ends with the lock's release. */
+export interface KeyClaim {
+  prefix: Uint8Array;
+  owner?: string;
 }
 
 /** Manages one lease at a time. */
@@ -23,9 +29,15 @@ export class Renewer {
   headers?: Record<string, string>;
   validUntil = Number.NEGATIVE_INFINITY;
   readonly ttl: number;
+  /** The response to a `KeyClaim`. */
+  held?: Schema["LockHeld"];
   readonly #transport: Transport;
+  readonly #claim?: KeyClaim;
+  /** A claim that was cancelled, and may have locked a key. */
+  #cancelled?: Request;
 
-  constructor(transport: Transport, ttl = 10_000) {
+  constructor(transport: Transport, ttl = 10_000, claim?: KeyClaim) {
+    this.#claim = claim;
     this.#transport = transport;
     this.ttl = ttl;
   }
@@ -35,16 +47,33 @@ export class Renewer {
     return Math.max(time / this.#transport.urls.length, 50);
   }
 
+  #grantRequest(): Request {
+    const ttl = duration(this.ttl);
+    if (!this.#claim) return { method: "POST", path: "/v1/leases", body: toJson({ ttl }) };
+    const { prefix, owner } = this.#claim;
+    return { ...named("POST", "locks", prefix), body: toJson({ any: true, ttl, owner }) };
+  }
+
+  async #create(request: Request, signal?: AbortSignal): Promise<void> {
+    try {
+      const call = { signal, isUrgent: true };
+      const { body, cluster } = await this.#transport.send<Schema["LeaseMade" | "LockHeld"]>(request, call);
+      if ("token" in body) this.held = body;
+      this.id = "token" in body ? body.lease : body.id;
+      this.origin = cluster;
+    } catch (error) {
+      if (this.#claim && signal?.aborted) this.#cancelled = request;
+      throw error;
+    }
+  }
+
   async grant(signal: AbortSignal, deadline?: number): Promise<void> {
-    const body = toJson({ ttl: duration(this.ttl) });
-    const timeout = this.#shareOf(this.ttl);
-    const request = { method: "POST", path: "/v1/leases", body, timeout, backsOff: true, deadline };
+    signal.throwIfAborted();
+    const request = { ...this.#grantRequest(), timeout: this.#shareOf(this.ttl), backsOff: true, deadline };
     for (;;) {
       // Any attempt may have created the lease, so its lifetime counts from the first one.
       const asked = now();
-      const reply = await this.#transport.send<Schema["LeaseMade"]>(asWrite(request), { signal, isUrgent: true });
-      this.id = reply.body.id;
-      this.origin = reply.cluster;
+      await this.#create(asWrite(request), signal);
       this.validUntil = asked + this.ttl * TRUSTED;
       try {
         if (now() - asked >= this.ttl / 3) await this.renew(this.ttl, signal, deadline);
@@ -96,15 +125,24 @@ export class Renewer {
     return this.#transport.inTurn(this.validUntil - now(), signal, renew);
   }
 
-  /** A lease that cannot be revoked is left to expire. */
-  async revoke(): Promise<void> {
+  #revokeRequest(): Request {
+    if (!this.held) return { method: "DELETE", path: `/v1/leases/${this.id}` };
+    const { name, name_b64, token } = this.held;
+    return named("DELETE", "locks", name ?? fromBase64(name_b64 ?? ""), { token });
+  }
+
+  /** A lease that cannot be revoked is left to expire. `onGone` is called if there was nothing to revoke. */
+  async revoke(onGone?: (error: unknown) => void): Promise<void> {
+    // Its idempotency key finds the lock, which would otherwise be held for a whole TTL.
+    if (this.#cancelled) await this.#create({ ...this.#cancelled, deadline: 0 }).catch(() => {});
     if (!this.id) return;
     const deadline = Math.min(this.ttl, this.#transport.timeout);
-    const request = { method: "DELETE", path: `/v1/leases/${this.id}`, timeout: this.#shareOf(this.ttl), deadline };
+    const request = { ...this.#revokeRequest(), timeout: this.#shareOf(this.ttl), deadline };
     try {
       await this.#transport.send(asWrite({ ...request, origin: this.origin }), { isUrgent: true });
     } catch (error) {
-      if (!isGone(error)) this.#transport.log.warn(`lease ${this.id} was not revoked, and will expire: ${error}`);
+      if (isGone(error)) onGone?.(error);
+      else this.#transport.log.warn(`lease ${this.id} was not revoked, and will expire: ${error}`);
     }
   }
 }

@@ -65,9 +65,18 @@ const CONNECT_TIMEOUT = 2000;
 const BYTES_PER_MS = 256;
 /** A call's own timeout counts against a node only if the node had this long to respond. */
 const FAIR_WAIT = 50;
+/** An attempt that is cancelled sooner says nothing about its node. */
+const SUSPICIOUS_WAIT = 100;
+/** A retry needs this much time, or a fifth of a short deadline. An interrupted write has an unknown outcome. */
+const MIN_RETRY_TIME = 500;
 /** A renewal or probe with less time left does not wait for its turn. */
 const URGENT = 2000;
 const MAX_TURN_WAIT = 1000;
+
+/** Shortens a part of an attempt to the time that is left until the deadline. */
+function limited(time: number, { cutoff = Number.POSITIVE_INFINITY }: Request): number {
+  return Math.max(Math.min(time, cutoff - now()), 0);
+}
 
 export class Transport {
   readonly urls: string[];
@@ -92,6 +101,7 @@ export class Transport {
   readonly #placement: Placement;
   /** The URLs at which a node has responded. */
   readonly #proven = new Set<string>();
+  readonly #respondedAt = new Map<string, number>();
   /** When the cluster last served a request from the queue. */
   #servedAt = Number.NEGATIVE_INFINITY;
   /** Why a request from the queue has missed its deadline since then. */
@@ -196,12 +206,19 @@ export class Transport {
   async send<T>(request: Request, { signal, until, isUrgent }: Call = {}): Promise<Reply<T>> {
     const scope = new Scope(signal, this.#closed.signal);
     const progress: Progress = { mayHaveApplied: false };
-    let patience = (request.wait ?? 0) + (request.deadline ?? this.deadline);
+    const deadline = request.deadline ?? this.deadline;
+    const retryTime = Math.min(MIN_RETRY_TIME, deadline / 5);
+    let patience = (request.wait ?? 0) + deadline - retryTime;
     if (until !== undefined) {
       patience = Number.POSITIVE_INFINITY;
       scope.expireIn(Math.max(until - now(), 0));
     }
-    const run = (since: number) => this.#retry<T>(request, since + patience, scope, progress);
+    const run = (since: number) => {
+      // Without an outage, the time in the queue does not count.
+      const start = this.#outage ? since : now();
+      const cutoff = deadline > 0 ? start + patience + retryTime : undefined;
+      return this.#retry<T>({ ...request, cutoff }, since + patience, scope, progress);
+    };
     try {
       const signIn = this.signIn(scope.signal);
       if (signIn) await signIn;
@@ -232,7 +249,7 @@ export class Transport {
     try {
       const since = Math.max(arrived, this.#servedAt);
       const cause = this.#outage;
-      if (cause && now() - since >= Math.max(patience, this.timeout)) {
+      if (cause && now() - since >= (patience || this.timeout)) {
         throw new UnavailableError(`the deadline passed while waiting for a connection: ${cause.message}`, { cause });
       }
       try {
@@ -272,8 +289,11 @@ export class Transport {
         if (scope.isExpired && now() - asked >= FAIR_WAIT) {
           this.#timedOut(node, asked);
           this.#leave(node, true);
+        } else if (scope.signal.aborted && !request.wait) {
+          this.#noteCancellation(node, asked);
         }
         scope.signal.throwIfAborted();
+        if (failover.isSearching && failure.isHung && limited(1, request) < 1) throw failure;
         const error = this.failOver(failover, failure, node, request.origin);
         progress.failure = error;
         if (failover.isSearching) continue;
@@ -285,6 +305,12 @@ export class Transport {
     }
   }
 
+  /** A caller's own timeout would otherwise keep the client on a hung node. Watches and other requests stay. */
+  #noteCancellation(node: number, asked: number): void {
+    const hasResponded = (this.#respondedAt.get(this.url(node)) ?? Number.NEGATIVE_INFINITY) >= asked;
+    if (now() - asked >= SUSPICIOUS_WAIT && !hasResponded) this.#leave(node, false);
+  }
+
   async attempt<T>(request: Request, node: number, signal: AbortSignal): Promise<Reply<T>> {
     const scope = new Scope(signal);
     const wasCurrent = node === this.node;
@@ -292,7 +318,7 @@ export class Transport {
       const response = await this.open(request, node, scope);
       const { headers } = response;
       const size = Number(headers.get("content-length") ?? 1 << 20);
-      if (!request.timeout) scope.expireIn(this.timeout + size / BYTES_PER_MS);
+      if (!request.timeout) scope.expireIn(limited(this.timeout + size / BYTES_PER_MS, request));
       const body = await response.json().catch((cause) => Promise.reject(transportError(this.url(node), cause, scope)));
       return { body: body as T, headers, cluster: clusterOf(headers) };
     } finally {
@@ -304,14 +330,14 @@ export class Transport {
 
   /** Returns a successful response, whose body is yet to be read. */
   async open(request: Request, node: number, scope: Scope): Promise<HttpResponse> {
-    const token = await this.#currentToken(scope);
+    const token = await this.#currentToken(request, scope);
     try {
       return await this.#fetch(request, node, token, scope);
     } catch (error) {
       if (!(error instanceof UnauthenticatedError)) throw error;
       this.#platform.reload?.(token);
       try {
-        const renewed = await this.#currentToken(scope);
+        const renewed = await this.#currentToken(request, scope);
         if (renewed === token) throw error;
         return await this.#fetch(request, node, renewed, scope);
       } catch (last) {
@@ -321,10 +347,10 @@ export class Transport {
     }
   }
 
-  async #currentToken(scope: Scope): Promise<string> {
+  async #currentToken(request: Request, scope: Scope): Promise<string> {
     const source = this.#token;
     if (typeof source === "string") return source;
-    scope.expireIn(this.timeout);
+    scope.expireIn(limited(this.timeout, request));
     const token = await abortable(
       Promise.resolve().then(() => source()),
       scope.signal,
@@ -348,16 +374,20 @@ export class Transport {
     };
     const factor = this.#timeouts.factor(url);
     const wanted = (request.timeout ?? this.timeout) * (request.backsOff ? factor : 1);
-    const timeout = Math.max(Math.min(this.timeout, wanted), 50);
+    // The server responds a little before the deadline, so that it can report the outcome.
+    const left = limited(Number.POSITIVE_INFINITY, request) - (request.wait ?? 0);
+    const usable = Math.max(left - Math.min(GRACE, left / 5), 50);
+    const timeout = Math.max(Math.min(this.timeout, wanted, usable), 50);
     // An invalid argument must not pass for a network error.
     const path = target(request, duration(timeout));
     for (const [name, value] of Object.entries(request.headers ?? {})) {
       headers[name] = String(value).trim();
       if (/[^\t -~\x80-\xff]/.test(headers[name])) throw new TypeError(`the ${name} has invalid characters`);
     }
-    scope.expireIn(timeout + (request.wait ?? 0) + (request.timeout ? 0 : GRACE) + (body?.length ?? 0) / BYTES_PER_MS);
+    const grace = request.timeout ? 0 : GRACE;
+    scope.expireIn(limited(timeout + (request.wait ?? 0) + grace + (body?.length ?? 0) / BYTES_PER_MS, request));
     const init = { method, headers, body, signal: scope.signal, cache: "no-store", redirect: "manual" } as RequestInit;
-    const send = () => this.#send(url + path, init, Math.min(this.timeout, CONNECT_TIMEOUT * factor));
+    const send = () => this.#send(url + path, init, Math.min(this.timeout, CONNECT_TIMEOUT * factor, usable));
     // If so, the node may have received the first request.
     let isResent = false;
     let response: HttpResponse;
@@ -382,6 +412,7 @@ export class Transport {
       if (failure.isHung) this.#timedOut(node, started);
       throw failure;
     }
+    this.#respondedAt.set(url, now());
     if (error) error.mayHaveApplied ||= isResent;
     if (!(error instanceof UnavailableError || error instanceof ConfigError)) {
       this.#timeouts.reset();

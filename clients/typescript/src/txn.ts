@@ -51,6 +51,8 @@ export interface ValueOptions {
   ttl?: number;
   /** Deletes the key when this lease ends. */
   lease?: number;
+  /** Keeps the key's TTL or lease. A missing key throws `NotFoundError`. */
+  keepLifetime?: boolean;
   contentType?: string;
 }
 
@@ -62,8 +64,7 @@ export interface PreviousOptions {
 /** A step of a transaction. */
 export type Op = Schema["TxnStep"];
 export const Op = {
-  /** With `keepLifetime`, the key must exist, and keeps its TTL or lease. */
-  put(key: Key, value: Value, options: ValueOptions & PreviousOptions & { keepLifetime?: boolean } = {}): Op {
+  put(key: Key, value: Value, options: ValueOptions & PreviousOptions = {}): Op {
     checkOptions("Op.put", "write", options, "ttl lease contentType keepLifetime previous");
     const [bytes, type] = encode(value);
     return {

@@ -103,9 +103,11 @@ export class Entry {
   readonly version: number;
   /** Inexact above 2^53, as are the IDs that some etcd clients choose. */
   readonly lease: number | undefined;
+  /** The milliseconds that were left of the key's TTL when it was read. Only reads of a single key report it. */
+  readonly ttl?: number;
 
   /** @internal */
-  constructor(key: string, body: Stored) {
+  constructor(key: string, body: Stored, ttl?: string | null) {
     this.key = key;
     this.value = body.encoding === "base64" ? fromBase64(body.value ?? "") : encoder.encode(body.value ?? "");
     this.contentType = body.content_type ?? "";
@@ -113,6 +115,7 @@ export class Entry {
     this.createRevision = body.create_revision ?? 0;
     this.version = body.version ?? 0;
     this.lease = body.lease ?? undefined;
+    this.ttl = ttl ? millisecondsOf(ttl) : undefined;
   }
 
   text(): string {

@@ -5,6 +5,7 @@ with mmapd.connect() as db:
 """
 
 from . import aio
+from ._clock import Seconds
 from ._errors import (
     BoundFailed,
     Closed,
@@ -55,6 +56,7 @@ __all__ = [
     "OpResult",
     "PreconditionFailed",
     "Registration",
+    "Seconds",
     "Snapshot",
     "TxnResult",
     "Unauthenticated",

@@ -3,6 +3,14 @@
 import math
 import sys
 import time
+from datetime import timedelta
+from typing import TypeAlias
+
+Seconds: TypeAlias = float | timedelta
+
+
+def seconds(span: Seconds) -> float:
+    return span.total_seconds() if isinstance(span, timedelta) else span
 
 
 def now() -> float:
@@ -14,5 +22,5 @@ def now() -> float:
         return time.monotonic()
 
 
-def end_of(timeout: float | None) -> float:
-    return math.inf if timeout is None else now() + timeout
+def end_of(timeout: Seconds | None) -> float:
+    return math.inf if timeout is None else now() + seconds(timeout)

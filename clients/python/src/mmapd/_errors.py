@@ -36,11 +36,11 @@ class Unavailable(Error):
 
 
 class NotFound(Error):
-    """The lease does not exist."""
+    """The lease does not exist, or the key that `keep_lifetime` needs."""
 
 
 class Conflict(Error):
-    """Another client holds the lock."""
+    """Another client holds the lock, or no key is free."""
 
 
 class PreconditionFailed(Error):

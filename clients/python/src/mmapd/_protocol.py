@@ -55,6 +55,8 @@ class Request:
     """How long the server may hold the request in a queue."""
     end: float = math.inf
     """When the caller stops waiting, even during an attempt."""
+    cutoff: float = math.inf
+    """When the deadline ends an attempt. The transport sets it."""
     queued: bool = True
     """Whether the request counts against `max_connections`."""
     stream: bool = False

@@ -48,6 +48,7 @@ class LockWaiter(TypedDict):
 
 
 class LockHeld(TypedDict):
+    entry: NotRequired[Envelope | None]
     held_for: NotRequired[str | None]
     lease: int
     lease_text: NotRequired[str | None]
@@ -61,6 +62,7 @@ class LockHeld(TypedDict):
 
 
 class LockRequest(TypedDict):
+    any: NotRequired[bool]
     lease: NotRequired[int | None]
     owner: NotRequired[str | None]
     stay_queued: NotRequired[bool]
@@ -139,6 +141,16 @@ class Problem(TypedDict):
     type: str
     value: NotRequired[int | None]
     value_text: NotRequired[str | None]
+
+
+class Touched(TypedDict):
+    key: NotRequired[str | None]
+    key_b64: NotRequired[str | None]
+    lease: NotRequired[int | None]
+    lease_text: NotRequired[str | None]
+    mod_revision: int
+    prev: NotRequired[Envelope | None]
+    ttl: NotRequired[str | None]
 
 
 class Written(TypedDict):

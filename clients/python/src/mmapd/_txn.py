@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, Self, TypeAlias, cast
 
 from . import _schema
+from ._clock import Seconds
 from ._values import Entry, Key, Value, duration, encode, increment_body, key_bytes, to_json
 
 Operator: TypeAlias = Literal["==", "!=", "<", ">"]
@@ -62,7 +63,7 @@ class Op:
         key: Key,
         value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         lease: int | None = None,
         content_type: str | None = None,
         keep_lifetime: bool = False,
@@ -85,7 +86,7 @@ class Op:
 
     @classmethod
     def increment(
-        cls, key: Key, by: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+        cls, key: Key, by: int = 1, *, min: int | None = None, max: int | None = None, ttl: Seconds | None = None
     ) -> Self:
         """Like the client's `increment`. If a bound fails, `txn` raises BoundFailed and changes nothing."""
         step = {"key_b64": _base64(key), **increment_body(by, min, max, ttl)}

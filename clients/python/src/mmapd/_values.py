@@ -4,11 +4,12 @@ import base64
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal, Self, TypeAlias
 
 from . import _schema
+from ._clock import Seconds, seconds
 
 Key: TypeAlias = str | bytes
 """Keys are returned as `str`. Bytes that are not UTF-8 become surrogates, as in `os.fsdecode`."""
@@ -51,8 +52,8 @@ def encode(value: Value) -> tuple[bytes, str]:
     return to_json(value), JSON
 
 
-def duration(seconds: float) -> str:
-    return f"{round(seconds * 1000)}ms"
+def duration(span: Seconds) -> str:
+    return f"{round(seconds(span) * 1000)}ms"
 
 
 def seconds_of(text: str) -> float:
@@ -60,7 +61,7 @@ def seconds_of(text: str) -> float:
     return sum(int(number) * _MILLISECONDS[unit] for number, unit in re.findall(r"(\d+)(ms|[dhms])", text)) / 1000
 
 
-def increment_body(by: int, min: int | None, max: int | None, ttl: float | None) -> _schema.IncrementRequest:
+def increment_body(by: int, min: int | None, max: int | None, ttl: Seconds | None) -> _schema.IncrementRequest:
     for name, number in (("by", by), ("min", min), ("max", max)):
         if number is None and name != "by":
             continue
@@ -95,6 +96,8 @@ class Entry:
     version: int
     """The number of writes since the key's creation."""
     lease: int | None
+    ttl: float | None = field(default=None, compare=False)
+    """The seconds that were left of the key's TTL when it was read. Only reads of a single key report it."""
 
     @property
     def text(self) -> str:
@@ -108,11 +111,17 @@ class Entry:
         return cls._of(_key_of(body, prefix), body["mod_revision"], body)
 
     @classmethod
+    def _parse_with_ttl(cls, body: _schema.Envelope, prefix: bytes) -> Self:
+        ttl = body.get("ttl")
+        return cls._of(_key_of(body, prefix), body["mod_revision"], body, seconds_of(ttl) if ttl else None)
+
+    @classmethod
     def _of(
         cls,
         key: str,
         revision: int,
         body: _schema.Envelope | _schema.WatchEvent | _schema.WatchPrev | _schema.PastChange,
+        ttl: float | None = None,
     ) -> Self:
         value = body.get("value") or ""
         return cls(
@@ -123,6 +132,7 @@ class Entry:
             body.get("create_revision") or 0,
             body.get("version") or 0,
             body.get("lease"),
+            ttl,
         )
 
 

@@ -1,11 +1,11 @@
 """Reads and writes of keys."""
 
 import itertools
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any, Literal, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import Any, Literal, TypeVar, cast, overload
 
 from .. import _schema
-from .._clock import end_of, now
+from .._clock import Seconds, end_of, now
 from .._clusters import OTHER_CLUSTER
 from .._errors import BoundFailed, Error, LockLost, NotFound, PreconditionFailed
 from .._protocol import Request, backoff, flag, key_range, named
@@ -24,7 +24,7 @@ from .._values import (
     key_text,
     to_json,
 )
-from .runtime import sleep
+from .runtime import resolved, sleep
 from .scope import Scope
 from .transport import Reply
 
@@ -47,7 +47,7 @@ class Keys:
         *,
         revision: int | None = None,
         consistency: Literal["linearizable", "lease", "stale"] | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Entry | None:
         """Reads a key, optionally at an earlier revision. Returns None if it does not exist."""
         request = named("GET", "keys", self._scope.full(key), revision=revision, consistency=consistency)
@@ -61,17 +61,20 @@ class Keys:
         value: Value,
         *,
         if_revision: int | None = None,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         lease: int | None = None,
+        keep_lifetime: bool = False,
         content_type: str | None = None,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Writes a key, and returns the new revision.
 
         Raises PreconditionFailed if `if_revision` is not the key's revision; 0 means that the key must not exist.
+        With `keep_lifetime` the key keeps its TTL or lease, and a missing key raises NotFound.
         """
         request = self._put_request(key, value, ttl, lease, content_type)
+        request.query["keep_lifetime"] = flag(keep_lifetime)
         written: _schema.Written = (await self._write(request, end_of(timeout), idempotency_key, if_revision)).json()
         return written["revision"]
 
@@ -81,15 +84,31 @@ class Keys:
         value: Value,
         *,
         if_revision: int | None = None,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         lease: int | None = None,
+        keep_lifetime: bool = False,
         content_type: str | None = None,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Entry | None:
         """Like `put`, but returns the entry that it replaced."""
         request = self._put_request(key, value, ttl, lease, content_type)
+        request.query["keep_lifetime"] = flag(keep_lifetime)
         return await self._write_for_previous(key, request, end_of(timeout), idempotency_key, if_revision)
+
+    async def touch(self, key: Key, ttl: Seconds, *, timeout: Seconds | None = None) -> Entry | None:
+        """Gives a key a new TTL from now on, and reads it. Returns None if it does not exist.
+
+        The key keeps its revision, and leaves its lease if it has one.
+        """
+        request = named("PATCH", "keys", self._scope.full(key), prev="true")
+        request.headers["content-type"] = "application/merge-patch+json"
+        request.body = to_json({"ttl": duration(ttl)})
+        try:
+            touched: _schema.Touched = (await self._write(request, end_of(timeout))).json()
+        except NotFound:
+            return None
+        return Entry._parse_with_ttl(body, self._scope.prefix) if (body := touched.get("prev")) else None
 
     async def delete(
         self,
@@ -97,7 +116,7 @@ class Keys:
         *,
         if_revision: int | None = None,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> bool:
         """Deletes a key, and returns whether it existed."""
         request = named("DELETE", "keys", self._scope.full(key))
@@ -110,14 +129,14 @@ class Keys:
         *,
         if_revision: int | None = None,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Entry | None:
         """Like `delete`, but returns the entry that it deleted."""
         request = named("DELETE", "keys", self._scope.full(key))
         return await self._write_for_previous(key, request, end_of(timeout), idempotency_key, if_revision)
 
     async def delete_prefix(
-        self, prefix: Key, *, idempotency_key: str | None = None, timeout: float | None = None
+        self, prefix: Key, *, idempotency_key: str | None = None, timeout: Seconds | None = None
     ) -> int:
         """Atomically deletes all keys with a prefix, which must not be empty. Returns their number."""
         # An empty prefix stays empty in a scope too, so that the server rejects it.
@@ -132,21 +151,27 @@ class Keys:
         *,
         min: int | None = None,
         max: int | None = None,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Atomically adds `by` to a 64-bit counter, and returns the sum. A missing key counts as 0.
 
         Raises BoundFailed if a positive `by` would pass `max`, or a negative one `min`.
-        `ttl` applies only if the increment creates the key.
+        `ttl` applies only if the key has neither a TTL nor a lease yet.
         """
         request = named("POST", "increment", self._scope.full(key))
         request.body = to_json(increment_body(by, min, max, ttl))
         counted: _schema.Incremented = (await self._write(request, end_of(timeout), idempotency_key)).json()
         return counted["value"]
 
-    async def update(self, key: Key, change: Callable[[Any], T], *, timeout: float | None = None) -> T:
+    @overload
+    async def update(self, key: Key, change: Callable[[Any], Awaitable[T]], *, timeout: Seconds | None = None) -> T: ...
+
+    @overload
+    async def update(self, key: Key, change: Callable[[Any], T], *, timeout: Seconds | None = None) -> T: ...
+
+    async def update(self, key: Key, change: Callable[[Any], Awaitable[T] | T], *, timeout: Seconds | None = None) -> T:
         """Replaces a JSON value with `change(value)` by compare-and-swap, and returns the new value.
 
         `change` gets None for a missing key, and runs again after each conflict. The key keeps its TTL or lease.
@@ -157,7 +182,7 @@ class Keys:
         last_start = now() + self._transport.deadline if timeout is None else end
         for conflicts in itertools.count():
             entry, origin = await self._get(named("GET", "keys", self._scope.full(key)), end)
-            value = change(entry.json() if entry else None)
+            value = cast(T, await resolved(change(entry.json() if entry else None)))
             if value is None:
                 raise TypeError("the function of `update` returned None; return the new value, or use `put` for null")
             unchanged = Compare.revision(key, "==", entry.revision if entry else 0)
@@ -180,7 +205,7 @@ class Keys:
         otherwise: Iterable[Op] = (),
         *,
         idempotency_key: str | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> TxnResult:
         """Atomically runs `then` if all comparisons hold, and `otherwise` if not. The result is true if they held."""
         transaction = Transaction(when, then, otherwise, self._scope.prefix)
@@ -197,7 +222,7 @@ class Keys:
         reverse: bool = False,
         keys_only: bool = False,
         revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncIterator[Entry]:
         """Like `list`, but iterates with one page in memory. `timeout` applies to each page."""
         request = self._listing(prefix, start, end, revision, limit=limit, reverse=reverse, keys_only=keys_only)
@@ -218,7 +243,7 @@ class Keys:
         reverse: bool = False,
         keys_only: bool = False,
         revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Snapshot:
         """Reads the keys with a prefix, in byte order and at one revision.
 
@@ -244,7 +269,7 @@ class Keys:
         start: Key | None = None,
         end: Key | None = None,
         revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Counts the keys that `list` would read."""
         request = self._listing(prefix, start, end, revision)
@@ -252,7 +277,7 @@ class Keys:
         return (await self._next_page(request, end_of(timeout)))["count"]
 
     async def history(
-        self, key: Key, *, limit: int | None = None, before: int | None = None, timeout: float | None = None
+        self, key: Key, *, limit: int | None = None, before: int | None = None, timeout: Seconds | None = None
     ) -> AsyncIterator[Version]:
         """Iterates over a key's retained changes, newest first, optionally only those before a revision."""
         request = named("GET", "history", self._scope.full(key), limit=limit, before=before)
@@ -274,7 +299,7 @@ class Keys:
         return current if revision else None
 
     def _put_request(
-        self, key: Key, value: Value, ttl: float | None, lease: int | None, content_type: str | None
+        self, key: Key, value: Value, ttl: Seconds | None, lease: int | None, content_type: str | None
     ) -> Request:
         request = named("PUT", "keys", self._scope.full(key), ttl=None if ttl is None else duration(ttl), lease=lease)
         request.body, kind = encode(value)
@@ -310,7 +335,7 @@ class Keys:
             reply = await self._send(request, end)
         except NotFound as error:
             return None, error._cluster
-        return Entry._parse(reply.json(), self._scope.prefix), reply.cluster
+        return Entry._parse_with_ttl(reply.json(), self._scope.prefix), reply.cluster
 
     async def _run(
         self, transaction: Transaction, origin: str | None, end: float, idempotency_key: str | None

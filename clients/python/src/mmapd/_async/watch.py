@@ -17,7 +17,7 @@ from typing import Self
 import httpx
 
 from .. import _schema
-from .._clock import end_of, now
+from .._clock import Seconds, end_of, now
 from .._clusters import OTHER_CLUSTER
 from .._credentials import Grace
 from .._errors import Closed, Compacted, ConfigError, Error, Unauthenticated, Unavailable, log
@@ -278,7 +278,7 @@ class Watch(Resource):
                 return event
         raise StopAsyncIteration
 
-    async def next(self, timeout: float | None = None) -> Event | None:
+    async def next(self, timeout: Seconds | None = None) -> Event | None:
         """Returns the next event, or None after the timeout, which loses nothing. Raises Closed at the watch's end."""
         end = end_of(timeout)
         while not self._closed:

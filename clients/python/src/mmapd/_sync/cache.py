@@ -4,7 +4,7 @@
 import math
 from collections.abc import Callable
 
-from .._clock import now
+from .._clock import Seconds, end_of, now
 from .._credentials import File
 from .._errors import Closed, Compacted, Error, log
 from .._mirror import Mirror
@@ -76,7 +76,7 @@ class Cache(Resource, Mirror):
             return Error("the cache is not being updated, because its task or event loop has stopped")
         return self._error or self._feed.error
 
-    def wait_for(self, revision: int, timeout: float | None = None) -> bool:
+    def wait_for(self, revision: int, timeout: Seconds | None = None) -> bool:
         """Waits until the cache has a revision, such as that of a write to its prefix.
 
         Returns false after the timeout, or if the cache is closed first.
@@ -91,7 +91,7 @@ class Cache(Resource, Mirror):
         self._resume()
         # The rest of the caller's loops must see the revision too.
         self._visits.pop(caller(), None)
-        self._changed.wait(lambda: self._closed or has_revision(), timeout)
+        self._changed.wait(lambda: self._closed or has_revision(), end_of(timeout) - now())
         return has_revision()
 
     def _caller(self) -> object:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from .._capture import capturing_node, note_uncaptured
+from .._clock import Seconds, seconds
 from .._config import node_urls, resolve
 from .._credentials import File, Reloaded, Token, tls_from, token_from
 from .._errors import InvalidConfig
@@ -35,7 +36,8 @@ else:
 class Client(Keys):
     """A client of one cluster. Unlike `connect`, the constructor reads neither variables nor a context.
 
-    All times are in seconds. `timeout` limits one attempt at one node, and no retry starts after `deadline`.
+    All times are seconds or a `timedelta`. `timeout` limits one attempt at one node. A request fails at `deadline`,
+    even during an attempt, except that a deadline of 0 allows one whole attempt.
     `timeout` must not exceed the server's `limits.max_timeout`.
     A watch leaves a node that is silent for `idle_timeout`, which must exceed the server's `watch.progress`.
     Requests queue for `max_connections`; watches, leases and waits for locks use further connections.
@@ -50,9 +52,9 @@ class Client(Keys):
         token: Token | None = None,
         token_file: File | None = None,
         tls: ssl.SSLContext | Reloaded[ssl.SSLContext] | None = None,
-        timeout: float = 5,
-        deadline: float = 30,
-        idle_timeout: float = 30,
+        timeout: Seconds = 5,
+        deadline: Seconds = 30,
+        idle_timeout: Seconds = 30,
         max_connections: int = 32,
     ) -> None:
         urls = node_urls(endpoints, has_tls=bool(tls), has_credential=bool(token or token_file))
@@ -60,9 +62,9 @@ class Client(Keys):
             urls,
             token or (token_from(token_file) if token_file else ""),
             _tls_source(tls, urls),
-            timeout=timeout,
-            deadline=deadline,
-            idle_timeout=idle_timeout,
+            timeout=seconds(timeout),
+            deadline=seconds(deadline),
+            idle_timeout=seconds(idle_timeout),
             max_connections=max_connections,
         )
         super().__init__(Scope(transport))
@@ -130,22 +132,23 @@ class Client(Keys):
         return Config(self._scope, prefix, schema, fallback, allow_empty, on_change, on_error)._open()
 
     @opener
-    def lease(self, ttl: float = 10, *, on_lost: Callable[[Lease], object] | None = None) -> Lease:
+    def lease(self, ttl: Seconds = 10, *, on_lost: Callable[[Lease], object] | None = None) -> Lease:
         """Creates a lease, and renews it in the background. Attach keys with `put(..., lease=lease.id)`."""
-        return Lease(self._scope, ttl, on_lost=on_lost)._open()
+        return Lease(self._scope, seconds(ttl), on_lost=on_lost)._open()
 
     @opener
-    def register(self, key: Key, value: Value, *, ttl: float = 10) -> Registration:
+    def register(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Registration:
         """Keeps a key in the cluster until the registration is closed, or until `ttl` after this process dies."""
-        return Registration(self._scope, key, value, ttl)._open()
+        return Registration(self._scope, key, value, seconds(ttl))._open()
 
     @opener
     def lock(
         self,
         name: Key,
         *,
-        ttl: float = 10,
-        timeout: float | None = None,
+        any: bool = False,
+        ttl: Seconds = 10,
+        timeout: Seconds | None = None,
         owner: str | None = None,
         strict: bool | None = None,
         on_lost: Callable[[Lock], object] | None = None,
@@ -153,6 +156,8 @@ class Client(Keys):
     ) -> Lock:
         """Acquires a lock, and renews it in the background. Locks are fair and not reentrant.
 
+        With `any`, the name is a prefix. The call locks the first key with it that nobody has locked, which is then
+        the lock's `name` and `entry`.
         Raises Conflict if another client still holds the lock after `timeout`; 0 does not wait.
         `owner` describes the holder in `mmapctl lock ls`, by default with the host name and process ID.
         If the lock is lost, `on_lost` runs in the background. Without `on_lost`, the `with` block raises LockLost at
@@ -160,7 +165,9 @@ class Client(Keys):
         With `strict=True` the block raises after every loss, and with `strict=False` after none.
         `etcd` queues together with etcd clients of this name, so that they wait instead of failing.
         """
-        return acquire(self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, etcd=etcd, owner=owner)
+        return acquire(
+            self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, etcd=etcd, any_key=any, owner=owner
+        )
 
     @opener
     def elect(
@@ -168,8 +175,8 @@ class Client(Keys):
         name: Key,
         value: Value,
         *,
-        ttl: float = 10,
-        timeout: float | None = None,
+        ttl: Seconds = 10,
+        timeout: Seconds | None = None,
         strict: bool | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         etcd: bool = False,
@@ -210,9 +217,9 @@ def connect(
     cacert: File | None = None,
     cert: File | None = None,
     key: File | None = None,
-    timeout: float = 5,
-    deadline: float = 30,
-    idle_timeout: float = 30,
+    timeout: Seconds = 5,
+    deadline: Seconds = 30,
+    idle_timeout: Seconds = 30,
     max_connections: int = 32,
 ) -> Client:
     """Creates a client. It connects with its first request.

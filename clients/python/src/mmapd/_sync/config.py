@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
-from .._clock import now
+from .._clock import Seconds, end_of, now
 from .._credentials import File
 from .._document import invalid_config, schema_problems, to_document
 from .._errors import Error, InvalidConfig, log
@@ -110,7 +110,7 @@ class Config(Resource, Generic[T]):
         """Why `value` may be outdated: InvalidConfig, or the failure to follow the cluster."""
         return self._current.error or self._cache.error
 
-    def wait_for(self, revision: int, timeout: float | None = None) -> bool:
+    def wait_for(self, revision: int, timeout: Seconds | None = None) -> bool:
         """Waits until `value` has a revision, such as that of a write to the prefix.
 
         Raises InvalidConfig if the revision was rejected. Returns false after the timeout, or if closed first.
@@ -122,7 +122,7 @@ class Config(Resource, Generic[T]):
 
         cluster = self._transport.clusters.current
         self._resume()
-        self._changed.wait(lambda: self._closed or has_revision(self._state.checked), timeout)
+        self._changed.wait(lambda: self._closed or has_revision(self._state.checked), end_of(timeout) - now())
         state = self._state
         if state.error and has_revision(state.checked) and not has_revision(state.shown):
             # A copy, because each raise would extend the traceback.

@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable
 
 from .. import _schema
-from .._clock import end_of, now
+from .._clock import Seconds, end_of, now
 from .._errors import ConfigError, Error, NotFound, PreconditionFailed, Unauthenticated, Unavailable, log
 from .._process import mutex
 from .._protocol import Request, escape, named
@@ -49,17 +49,24 @@ class _Renewed(Resource):
         """A timeout that leaves time to try every node."""
         return max(seconds / len(self._transport.urls), 0.05)
 
+    def _grant_request(self) -> Request:
+        return Request("POST", "/v1/leases", body=to_json({"ttl": duration(self._ttl)}))
+
+    def _create(self, request: Request) -> int:
+        lease: _schema.LeaseMade = (self._send(request)).json()
+        return lease["id"]
+
     def _grant(self, deadline: float | None = None) -> float:
         """Creates the lease, and returns until when it is valid."""
         while True:
             # Any attempt may have created the lease, so its lifetime counts from the first one.
             asked = now()
-            body = to_json({"ttl": duration(self._ttl)})
-            request = Request("POST", "/v1/leases", body=body, timeout=self._share_of(self._ttl), deadline=deadline)
+            request = self._grant_request()
+            request.timeout = self._share_of(self._ttl)
+            request.deadline = deadline
             request.backs_off = True
             self._origin = None
-            lease: _schema.LeaseMade = (self._send(request.as_write())).json()
-            self._id = lease["id"]
+            self._id = self._create(request.as_write())
             if now() - asked < self._ttl / 3:
                 return asked + self._ttl * _TRUSTED
             try:
@@ -109,16 +116,23 @@ class _Renewed(Resource):
             # The task may have created another lease meanwhile.
             self._revoke()
 
+    def _revoke_request(self, lease: int) -> Request:
+        return Request("DELETE", f"/v1/leases/{lease}")
+
+    def _was_gone(self, error: NotFound) -> None:
+        """Called if there was nothing to revoke."""
+
     def _revoke(self) -> None:
         lease, self._id = self._id, 0
         if not lease or self._home.is_inherited:
             return
-        deadline = min(self._ttl, self._transport.timeout)
-        request = Request("DELETE", f"/v1/leases/{lease}", timeout=self._share_of(self._ttl), deadline=deadline)
+        request = self._revoke_request(lease)
+        request.timeout = self._share_of(self._ttl)
+        request.deadline = min(self._ttl, self._transport.timeout)
         try:
             self._send(request.as_write())
-        except NotFound:
-            pass
+        except NotFound as error:
+            self._was_gone(error)
         except Error as error:
             log.warning("lease %d was not revoked, and is left to expire: %s", lease, error)
 
@@ -161,7 +175,7 @@ class Lease(_Renewed):
             self._lost = True
         return self._lost
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
         end = end_of(timeout)
         while not self._has_ended() and now() < end:
@@ -190,10 +204,10 @@ class Lease(_Renewed):
         if self._callback:
             self._callback.join(_CALLBACK_PATIENCE)
 
-    def _lose(self, cause: object) -> None:
+    def _lose(self, cause: object, *, precedes_close: bool = False) -> None:
         """Reports the first loss, unless the lease was closed before."""
         with mutex():
-            if self._closed or self._loss:
+            if (self._closed and not precedes_close) or self._loss:
                 return
             self._lost = True
             if self._home.is_inherited:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Self
 
 from .. import _schema
-from .._clock import end_of, now
+from .._clock import Seconds, end_of, now, seconds
 from .._credentials import Grace
 from .._errors import (
     Compacted,
@@ -27,6 +27,7 @@ from .._protocol import Request, escape, named
 from .._txn import Op, Transaction
 from .._values import Entry, Key, Value, duration, key_text, to_json
 from .etcd_queue import campaign
+from .key_lease import KeyLease
 from .keys import Keys
 from .leases import Lease
 from .runtime import sleep
@@ -38,7 +39,9 @@ from .watch import Watch
 class Lock(Keys):
     """A held lock. Writes through it raise LockLost, and change nothing, once the lock is no longer held."""
 
-    def __init__(self, scope: Scope, name: Key, token: int, lease: Lease, strict: bool | None) -> None:
+    def __init__(
+        self, scope: Scope, name: Key, token: int, lease: Lease, strict: bool | None, entry: Entry | None = None
+    ) -> None:
         super().__init__(scope)
         self.name = key_text(name)
         self.token = token
@@ -46,23 +49,46 @@ class Lock(Keys):
         self.lease = lease
         self._strict = strict
         self._fence = {"mmapd-fence": f"{escape(scope.full(name))};{token}"}
+        self._entry = entry
         self._is_entered = False
+
+    @classmethod
+    def _of_key(cls, scope: Scope, held: _schema.LockHeld, lease: Lease, strict: bool | None) -> Self | None:
+        """None if the key was deleted after it was locked."""
+        if not (body := held.get("entry")):
+            return None
+        entry = Entry._parse_with_ttl(body, scope.prefix)
+        return cls(scope, entry.key, held["token"], lease, strict, entry)
+
+    @property
+    def entry(self) -> Entry:
+        """The key that `any=True` has locked, as it was read after the grant."""
+        if not self._entry:
+            raise AttributeError("only a lock with `any=True` has an entry")
+        return self._entry
 
     @property
     def lost(self) -> bool:
         """Turns true before the lock can have expired, or at the first renewal after an eviction, and stays true."""
         return self.lease.lost
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
         return self.lease.wait_lost(timeout)
 
-    def _guard(self, on_lost: Callable[["Lock"], object] | None) -> None:
-        """From now on, the lease's renewals check the lock, and its loss is reported as the lock's."""
-        self.lease._checks = self.lease._checks | self._fence
-        self.lease._subject = f"the lock {self.name!r}"
-        if on_lost:
-            self.lease._on_lost = lambda _: on_lost(self)
+    def _guard(self, on_lost: Callable[["Lock"], object] | None) -> bool:
+        """From now on, the lease's renewals check the lock, and its loss is reported as the lock's.
+
+        Returns false if the lease is lost already.
+        """
+        with mutex():
+            if self.lease.lost:
+                return False
+            self.lease._checks = self.lease._checks | self._fence
+            self.lease._subject = f"the lock {self.name!r}"
+            if on_lost:
+                self.lease._on_lost = lambda _: on_lost(self)
+            return True
 
     def _exclude_etcd(self, value: Value, end: float) -> None:
         key = campaign(self, self.name, self.lease, value, end)
@@ -110,8 +136,9 @@ class Lock(Keys):
         # Decided first, because the release also wakes `wait_lost`.
         is_strict = not (self.lease._on_lost or self.lease._is_loss_seen) if self._strict is None else self._strict
         try:
-            if (is_strict or self.lease._on_lost) and not raised and not self.lease._has_ended():
-                # Finds an eviction since the last renewal.
+            # Finds an eviction since the last renewal. The release of a `KeyLease` does that itself.
+            must_check = (is_strict or self.lease._on_lost) and not isinstance(self.lease, KeyLease)
+            if must_check and not raised and not self.lease._has_ended():
                 with suppress(Error):
                     self.lease._check(min(self._transport.timeout, (self.lease._valid_until - now()) / 2))
         finally:
@@ -123,21 +150,35 @@ class Lock(Keys):
 def acquire(
     scope: Scope,
     name: Key,
-    ttl: float,
-    timeout: float | None,
+    ttl: Seconds,
+    timeout: Seconds | None,
     *,
     strict: bool | None,
     on_lost: Callable[[Lock], object] | None,
     etcd: bool,
+    any_key: bool = False,
     owner: str | None = None,
     proclaim: tuple[Value] | None = None,
 ) -> Lock:
     """Queues under a new lease until the lock is held. Revoking the lease leaves the queue or releases the lock."""
     check_callback("on_lost", on_lost)
+    if any_key and etcd:
+        raise ValueError("`any` cannot be combined with `etcd`")
     transport = scope.transport
+    ttl, timeout = seconds(ttl), None if timeout is None else seconds(timeout)
     end = end_of(timeout)
     owner = f"{socket.gethostname()}:{os.getpid()}" if owner is None else owner
-    lease = Lease(scope, ttl, None if timeout is None else min(timeout + transport.timeout, transport.deadline))._open()
+    deadline = None if timeout is None else min(timeout + transport.timeout, transport.deadline)
+    try:
+        while any_key:
+            own = KeyLease(scope, scope.full(name), owner, ttl, deadline)._open()
+            if (lock := Lock._of_key(scope, own.held, own, strict)) and lock._guard(on_lost):
+                return lock
+            own.close()
+    except Conflict:
+        if now() >= end:
+            raise
+    lease = Lease(scope, ttl, deadline)._open()
     grace = Grace(transport.token, transport.deadline)
     try:
         while True:
@@ -146,15 +187,18 @@ def acquire(
                     lease.close()
                     lease = Lease(scope, ttl, transport.timeout)._open()
                 wait = max(min(end - now(), transport.timeout), 0)
-                lock = Lock(scope, name, _poll(lease, scope.full(name), owner, wait, etcd), lease, strict)
+                held = _poll(lease, scope.full(name), owner, wait, etcd=etcd, any_key=any_key)
+                if not any_key:
+                    lock = Lock(scope, name, held["token"], lease, strict)
+                elif not (lock := Lock._of_key(scope, held, lease, strict)):
+                    lease.close()
+                    continue
                 if etcd:
                     lock._exclude_etcd(proclaim[0] if proclaim else owner, end)
                 if proclaim:
                     lock._proclaim(proclaim[0])
-                with mutex():
-                    if not lease.lost:
-                        lock._guard(on_lost)
-                        return lock
+                if lock._guard(on_lost):
+                    return lock
             except Unauthenticated:
                 if now() >= end or not grace.covers_rejection():
                     raise
@@ -162,7 +206,8 @@ def acquire(
             except (Conflict, Unavailable, NotFound, LockLost) as error:
                 if now() >= end:
                     if error.code == "still-queued":
-                        raise Conflict(f"another client still holds the lock {name!r} after {timeout} s") from None
+                        why = "no key is free below" if any_key else "another client still holds the lock"
+                        raise Conflict(f"{why} {name!r} after {timeout} s") from None
                     raise
                 if isinstance(error, Unavailable):
                     sleep(min(max(error.retry_after, 0.1), max(end - now(), 0)))
@@ -175,9 +220,11 @@ def acquire(
         raise
 
 
-def _poll(lease: Lease, name: bytes, owner: str, wait: float, etcd: bool) -> int:
+def _poll(lease: Lease, name: bytes, owner: str, wait: float, *, etcd: bool, any_key: bool) -> _schema.LockHeld:
     """Requests with the same lease share one place in the queue, so they need no idempotency key."""
     body: _schema.LockRequest = {"lease": lease.id, "owner": owner}
+    if any_key:
+        body["any"] = True
     if wait:
         body.update({"wait": duration(wait), "stay_queued": True})
     request = named("POST", "locks", name)
@@ -187,7 +234,7 @@ def _poll(lease: Lease, name: bytes, owner: str, wait: float, etcd: bool) -> int
     request.wait = wait
     request.deadline = lease._transport.timeout
     held: _schema.LockHeld = (lease._send(request)).json()
-    return held["token"]
+    return held
 
 
 class Observer(Resource):

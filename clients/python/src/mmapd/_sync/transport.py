@@ -39,6 +39,10 @@ _CONNECT_TIMEOUT = 2.0
 # A renewal or probe with less time left does not wait for its turn.
 _URGENT = 2.0
 _MAX_TURN_WAIT = 1.0
+# A retry needs this much time, or a fifth of a short deadline. An interrupted write has an unknown outcome.
+_MIN_RETRY_TIME = 0.5
+# An attempt that is cancelled sooner says nothing about its node.
+_SUSPICIOUS_WAIT = 0.1
 _TOKEN_POLL = 0.02
 _HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate"}
 
@@ -99,6 +103,7 @@ class Transport:
         # Inherited pools stay here, because their finalizers must not run in a child.
         self._pools: dict[Home, Pool] = {}
         self._proven_urls: set[str] = set()
+        self._responded_at: dict[str, float] = {}
         self._closed = False
 
     def leave(self, node: int) -> None:
@@ -147,7 +152,7 @@ class Transport:
         A request keeps its slot through its retries. Its deadline starts with the slot, so a long queue alone fails no
         request. But the time in the queue counts during an outage, or the queued requests' deadlines would add up.
         """
-        allowed = request.wait + (self.deadline if request.deadline is None else request.deadline)
+        allowed = request.wait + self._deadline_of(request)
         if not request.queued:
             return self._retry(request, min(now() + allowed, request.end))
         called = now()
@@ -158,7 +163,7 @@ class Transport:
             outage = pool.outage if pool.outage_at > max(called, pool.responded_at) else None
             start = max(called, pool.responded_at) if outage else now()
             end = request.end if request.end < math.inf else start + allowed
-            if outage and now() >= end:
+            if outage and now() + self._retry_time(request) >= end:
                 raise request.unsent(str(outage))
             try:
                 return self._retry(request, end)
@@ -170,7 +175,17 @@ class Transport:
         finally:
             pool.slots.release()
 
+    def _deadline_of(self, request: Request) -> float:
+        return self.deadline if request.deadline is None else request.deadline
+
+    def _retry_time(self, request: Request) -> float:
+        """How long before its deadline a request makes no further attempt."""
+        return 0 if request.end < math.inf else min(_MIN_RETRY_TIME, self._deadline_of(request) / 5)
+
     def _retry(self, request: Request, end: float) -> Reply:
+        if self._deadline_of(request) > 0 and not request.stream:
+            request.cutoff = end if request.end == math.inf else math.inf
+        end -= self._retry_time(request)
         key = request.headers.get("idempotency-key")
         may_have_applied = False
         misconfigured = set()
@@ -182,6 +197,7 @@ class Transport:
             raise request.unsent("the call timed out")
         while True:
             node = untried.pop(0) if rejection else self.node
+            asked = now()
             try:
                 return self.attempt(request, node)
             except Error as error:
@@ -198,7 +214,7 @@ class Transport:
                     rejection = error
                 elif isinstance(error, Unavailable):
                     pause = max(pause, error.retry_after)
-                    if error._cluster == request.origin or now() >= request.end:
+                    if error._cluster == request.origin or now() >= min(request.end, request.cutoff):
                         rejection = None
                 elif isinstance(error, ConfigError):
                     misconfigured.add(self.url(node))
@@ -214,7 +230,19 @@ class Transport:
                 if now() + pause >= end or misconfigured >= set(self.urls):
                     raise
                 log.debug("retrying a request: %s", error)
+            except BaseException as error:
+                if not (isinstance(error, Exception) or request.wait or request.stream):
+                    self._note_cancellation(node, asked)
+                raise
             sleep(pause + self.retry_pause(end - pause))
+
+    def _note_cancellation(self, node: int, asked: float) -> None:
+        """A caller's own timeout would otherwise keep the client on a hung node.
+
+        That is weak evidence, so watches and other requests stay.
+        """
+        if now() - asked >= _SUSPICIOUS_WAIT and self._responded_at.get(self.url(node), -math.inf) < asked:
+            self.leave(node)
 
     def attempt(self, request: Request, node: int) -> Reply:
         """Asks one node. If a reused connection turns out to be closed, retries once on a new one."""
@@ -240,7 +268,7 @@ class Transport:
                 raise
             if isinstance(error, Unauthenticated) and isinstance(self.token, TokenCommand):
                 self.token.reject(used[0])
-                while self.token.is_replacing and now() < request.end and not self._closed:
+                while self.token.is_replacing and now() < min(request.end, request.cutoff) and not self._closed:
                     sleep(_TOKEN_POLL)
             try:
                 current = self._credentials(check_now=True)
@@ -314,9 +342,11 @@ class Transport:
 
     def _limits(self, request: Request, url: str) -> tuple[float, float]:
         """The server's timeout for an attempt, and how long the client waits."""
-        left = max(request.end - now(), 0.001)
+        left = max(min(request.end, request.cutoff) - now(), 0.001)
+        # The server responds a little before the deadline, so that it can report the outcome.
+        margin = min(_GRACE, (left - request.wait) / 5) + request.wait if request.cutoff < math.inf else 0
         wanted = (request.timeout or self.timeout) * (self.timeouts.factor(url) if request.backs_off else 1)
-        timeout = max(min(self.timeout, wanted, left), 0.05)
+        timeout = max(min(self.timeout, wanted, left - margin), 0.05)
         return timeout, min(timeout + request.wait + (0 if request.timeout else _GRACE), left)
 
     def _prepare(self, request: Request, url: str, token: str) -> httpx.Request:
@@ -325,9 +355,10 @@ class Transport:
         phases = httpx.Timeout(patience, connect=min(timeout, _CONNECT_TIMEOUT * self.timeouts.factor(url))).as_dict()
 
         def deduct_elapsed(*_: object) -> None:
-            """httpx times each phase separately, but a slow handshake must not extend a renewal."""
-            phases["read"] = max(end - now(), 0.001)
+            """httpx times each phase separately, but a slow handshake must not extend a renewal or a deadline."""
+            phases["read"] = phases["write"] = max(end - now(), 0.001)
 
+        is_tight = request.timeout or min(request.end, request.cutoff) < end + 2 * patience
         headers = _HEADERS | self.clusters.headers(request.origin)
         headers["user-agent"] = f"python-httpx/{httpx.__version__}"
         if token:
@@ -340,12 +371,13 @@ class Transport:
                 url + request.target(duration(timeout)),
                 headers=headers | request.headers,
                 content=request.body,
-                extensions={"timeout": phases, "trace": deduct_elapsed if request.timeout else None},
+                extensions={"timeout": phases, "trace": deduct_elapsed if is_tight else None},
             )
         except httpx.InvalidURL as error:
             raise Error(f"invalid request: {error}") from error
 
     def _learn(self, reply: Reply, failure: Error | None) -> None:
+        self._responded_at[self.url(reply.node)] = now()
         if not isinstance(failure, Unavailable | ConfigError):
             self._proven_urls.add(self.url(reply.node))
             reply.pool.responded_at = now()
