@@ -54,6 +54,7 @@ from throughput import throughput
 from watch import watch
 from witness import CASES as WITNESS_CASES
 from witness import witness
+from work_queue import work_queue
 from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -61,7 +62,8 @@ PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large"
          "steady": steady, "eviction": eviction,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
-         "writes": writes, "counters": counters, "neighbour": neighbour, "fleet": fleet, "cold": cold, "degraded": degraded,
+         "writes": writes, "counters": counters, "queue": work_queue,
+         "neighbour": neighbour, "fleet": fleet, "cold": cold, "degraded": degraded,
          "witness": witness}
 # The parts whose cases --cases selects.
 PART_CASES = {"stalls": [*CASES], "degraded": DEGRADED_CASES, "space": SPACE_CASES, "witness": WITNESS_CASES}

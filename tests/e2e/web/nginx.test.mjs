@@ -14,7 +14,7 @@ const [node] = nodes;
 const byDefault = (listen) => `server { listen ${listen}; location / { proxy_pass ${node.base}; } }`;
 const asInTheRecipe = (listen) =>
   recipe("nginx.conf", {
-    ...Object.fromEntries(nodes.map(({ id, port }) => [`127.0.0.1:300${id};`, `127.0.0.1:${port};`])),
+    ...Object.fromEntries(nodes.map(({ id, port }) => [`127.0.0.1:300${id} `, `127.0.0.1:${port} `])),
     "listen 80": `listen ${listen}`,
     "kv.example": "kv.test",
   });
@@ -97,6 +97,29 @@ test("the recipe carries a watch, and the largest value", async (t) => {
     await page.waitForFunction((key) => globalThis.seen.includes(key), key);
   }
   assert.equal((await send(page, "PUT", "/v1/keys/large", "x".repeat((8 << 20) - 2))).status, 201);
+});
+
+test("the recipe fails no request during a rolling restart", async (t) => {
+  const origin = (await nginx(t, asInTheRecipe)).replace("kv.test", "127.0.0.1");
+  await node.put("color", "blue");
+  const statuses = [];
+  let isRestarting = true;
+  const reading = (async () => {
+    while (isRestarting) {
+      const response = await fetch(`${origin}/v1/keys/color`, { headers: { Authorization: `Bearer ${token}` } });
+      await response.arrayBuffer();
+      statuses.push(response.status);
+    }
+  })();
+  for (const each of nodes) {
+    each.child.ref();
+    each.child.kill("SIGTERM");
+    await once(each.child, "exit");
+    await each.start();
+  }
+  isRestarting = false;
+  await reading;
+  assert.deepEqual(new Set(statuses), new Set([200]));
 });
 
 test("the recipe carries lock waits: one that is granted, one that is abandoned, and the longest", async (t) => {
