@@ -24,7 +24,7 @@ def register(store: Mmapd, address: str) -> int:
 
 def wait_for_trim(store: Mmapd, revision: int) -> None:
     def is_trimmed() -> bool:
-        return all(json.loads(get(f"{url}/v1/history/a"))["oldest_revision"] > revision for url in store.urls)
+        return all(json.loads(get(f"{url}/v1/history/web/a:1"))["oldest_revision"] > revision for url in store.urls)
 
     wait_for(is_trimmed, "the history is trimmed")
 
