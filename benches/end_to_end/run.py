@@ -23,6 +23,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import tempfile
 import time
 
 # Some parts import from tests/.
@@ -181,7 +182,7 @@ def main():
     parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc")
     parser.add_argument("--out", type=pathlib.Path, default=HERE.parent / "results")
     parser.add_argument("--dir", type=pathlib.Path, default=pathlib.Path("target/end_to_end"),
-                        help="where the data goes: on a real disk")
+                        help="a directory on a real disk, in which the run creates and deletes its own")
     parser.add_argument("--bare", type=pathlib.Path, help="benches/bare.rs, built; otherwise cargo builds it")
     parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc, built; otherwise cargo builds it")
     parser.add_argument("--fleet", type=pathlib.Path, help="benches/fleet, built; otherwise cargo builds it")
@@ -211,9 +212,9 @@ def main():
                      "MMAPD_COMMIT=$(git rev-parse --short HEAD), or pass another directory as --out")
     if "throughput" in parts and not arguments.no_bare:
         Bare.binary = built("bare", arguments.bare)
-    folder = arguments.dir.resolve()
-    folder.mkdir(parents=True, exist_ok=True)
+    arguments.dir.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
+    folder = pathlib.Path(tempfile.mkdtemp(prefix="run-", dir=arguments.dir)).resolve()
     setup = Setup(arguments, folder)
     over_grpc = {"headline", "shared", "plaintext", "large", "imports", "space", "steady", "eviction", "grpc", "objects",
                  "neighbour", "cold"}
