@@ -128,9 +128,20 @@ def test_a_waiter_gets_a_new_key_and_a_cancelled_call_keeps_none(proxy: Proxy, d
             proxy.swallow = b'"entry"'
             cancelled = asyncio.ensure_future(client.lock("jobs/", any=True, ttl=HOUR))
             await asyncio.to_thread(until, lambda: proxy.swallowed)
-            proxy.swallow = None
             cancelled.cancel()
+            # The caller does not wait for the cleanup, whose response is lost too.
             await asyncio.wait([cancelled])
+            await asyncio.to_thread(until, lambda: len(proxy.swallowed) == 2)
+            proxy.swallow = None
+            proxy.restart()
 
     asyncio.run(main())
+    db.lock("jobs/", any=True, timeout=0).close()
+
+
+def test_a_failed_call_keeps_no_key(proxy: Proxy, db: mmapd.Client) -> None:
+    db.put("jobs/1", "")
+    proxy.drops = 1
+    with mmapd.Client(proxy.url, timeout=60, deadline=0) as once, pytest.raises(mmapd.Unavailable):
+        once.lock("jobs/", any=True, ttl=HOUR)
     db.lock("jobs/", any=True, timeout=0).close()

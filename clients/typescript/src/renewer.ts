@@ -1,6 +1,6 @@
 // The requests that grant, renew and revoke a lease. They bypass the queue.
 
-import { NotFoundError, UnauthenticatedError, UnavailableError } from "./errors.js";
+import { MmapdError, NotFoundError, UnauthenticatedError, UnavailableError } from "./errors.js";
 import { asWrite, named, OtherClusterError, type Request, type ResponseHeaders } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { now, sleep, sleepUntil } from "./time.js";
@@ -31,10 +31,10 @@ export class Renewer {
   readonly ttl: number;
   /** The response to a `KeyClaim`. */
   held?: Schema["LockHeld"];
+  /** A claim that was cancelled or has failed, and may have locked a key. */
+  ofUnknownOutcome?: Request;
   readonly #transport: Transport;
   readonly #claim?: KeyClaim;
-  /** A claim that was cancelled, and may have locked a key. */
-  #cancelled?: Request;
 
   constructor(transport: Transport, ttl = 10_000, claim?: KeyClaim) {
     this.#claim = claim;
@@ -51,7 +51,7 @@ export class Renewer {
     const ttl = duration(this.ttl);
     if (!this.#claim) return { method: "POST", path: "/v1/leases", body: toJson({ ttl }) };
     const { prefix, owner } = this.#claim;
-    return { ...named("POST", "locks", prefix), body: toJson({ any: true, ttl, owner }) };
+    return { ...named("POST", "locks", prefix), body: toJson({ any: true, will_renew: true, ttl, owner }) };
   }
 
   async #create(request: Request, signal?: AbortSignal): Promise<void> {
@@ -62,7 +62,8 @@ export class Renewer {
       this.id = "token" in body ? body.lease : body.id;
       this.origin = cluster;
     } catch (error) {
-      if (this.#claim && signal?.aborted) this.#cancelled = request;
+      const isUnknown = signal?.aborted || (error instanceof MmapdError && error.mayHaveApplied);
+      if (this.#claim && isUnknown) this.ofUnknownOutcome = request;
       throw error;
     }
   }
@@ -131,10 +132,15 @@ export class Renewer {
     return named("DELETE", "locks", name ?? fromBase64(name_b64 ?? ""), { token });
   }
 
+  /** Releases the lock that `claim` may have taken, which would block a key for a whole TTL. */
+  async withdraw(claim: Request): Promise<void> {
+    // The idempotency key finds the lock, or makes a delayed copy of the request harmless.
+    await this.#create({ ...claim, deadline: this.#transport.timeout }).catch(() => {});
+    await this.revoke();
+  }
+
   /** A lease that cannot be revoked is left to expire. `onGone` is called if there was nothing to revoke. */
   async revoke(onGone?: (error: unknown) => void): Promise<void> {
-    // Its idempotency key finds the lock, which would otherwise be held for a whole TTL.
-    if (this.#cancelled) await this.#create({ ...this.#cancelled, deadline: 0 }).catch(() => {});
     if (!this.id) return;
     const deadline = Math.min(this.ttl, this.#transport.timeout);
     const request = { ...this.#revokeRequest(), timeout: this.#shareOf(this.ttl), deadline };

@@ -15,6 +15,7 @@ export class Session {
   readonly prefix: Prefix;
   /** Includes the resources of nested sessions. */
   readonly #resources = new Set<Resource>();
+  readonly #cleanups = new Set<Promise<void>>();
   /** This session and its ancestors. A parent does not refer to its children, so they need not be closed. */
   readonly #lineage: Session[];
   #closing?: Promise<void>;
@@ -54,9 +55,18 @@ export class Session {
     for (const session of this.#lineage) session.#resources.delete(resource);
   }
 
+  /** Makes `close` wait for a cleanup, which must not fail. */
+  finishInBackground(cleanup: Promise<void>): void {
+    for (const session of this.#lineage) {
+      session.#cleanups.add(cleanup);
+      void cleanup.then(() => session.#cleanups.delete(cleanup));
+    }
+  }
+
   close(): Promise<void> {
     this.#closing ??= Promise.resolve().then(async () => {
       await Promise.all([...this.#resources].map((resource) => resource.close()));
+      await Promise.all(this.#cleanups);
       this.#isClosed = true;
       if (this.#lineage.length === 1) this.transport.close();
     });

@@ -98,9 +98,14 @@ withNode("a waiter gets a new key, and a cancelled call keeps none", async (db, 
   const controller = new AbortController();
   const paths: string[] = [];
   let cancels = false;
+  let resume = () => {};
+  const resumed = new Promise<void>((resolve) => {
+    resume = resolve;
+  });
   await using worker = client(url, {
     async fetch(path, init) {
       paths.push(path);
+      if (controller.signal.aborted) await resumed;
       const response = await fetch(path, init);
       if (cancels) controller.abort();
       init.signal?.throwIfAborted();
@@ -117,5 +122,25 @@ withNode("a waiter gets a new key, and a cancelled call keeps none", async (db, 
   await assert.rejects(worker.lock("jobs/", { any: true, ttl: HOUR, signal: controller.signal }), {
     name: "AbortError",
   });
+  // The caller has not waited for the cleanup, but closing does.
+  resume();
+  await worker.close();
+  await (await db.lock("jobs/", { any: true, timeout: 0 })).close();
+});
+
+withNode("a failed call keeps no key", async (db, url) => {
+  await db.put("jobs/1", "");
+  let drops = 1;
+  const once = client(url, {
+    deadline: 0,
+    timeout: 60_000,
+    async fetch(path, init) {
+      const response = await fetch(path, init);
+      if (drops-- > 0) throw new TypeError("fetch failed");
+      return response;
+    },
+  });
+  await assert.rejects(once.lock("jobs/", { any: true, ttl: HOUR }), { name: "UnavailableError" });
+  await once.close();
   await (await db.lock("jobs/", { any: true, timeout: 0 })).close();
 });

@@ -28,7 +28,7 @@ pub struct HoldOptions {
     pub etcd: Option<Bytes>,
     /// Takes the name as a prefix, and locks the first key with it that nobody has locked; see
     /// [`LockGuard::entry`]. So the keys can be the jobs of a queue, or the slots of a semaphore. It needs
-    /// read and lock permission on the prefix, and cannot be combined with `etcd`.
+    /// read and lock permission on the whole prefix, and cannot be combined with `etcd`.
     pub any: bool,
 }
 

@@ -163,7 +163,10 @@ fn request(target: Target<'_>, how: &LockOptions, stay_queued: bool) -> Call {
     let Target { name, origin, wanted } = target;
     let ttl = how.lease.is_none().then(|| how.ttl.unwrap_or(TTL).into());
     let (lease, owner, wait) = (how.lease, how.owner.clone(), how.wait.map(Into::into));
-    let body = LockRequest { ttl, lease, owner, wait, stay_queued, any: wanted == Wanted::AnyKey };
+    let any = wanted == Wanted::AnyKey;
+    // Only a guard asks for any key, and it renews a lease that the request creates.
+    let will_renew = any && lease.is_none();
+    let body = LockRequest { ttl, lease, owner, wait, stay_queued, any, will_renew };
     let mut call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
     if wanted == Wanted::NameWithEtcd {
         call = call.header(ETCD_QUEUE, "true");

@@ -32,6 +32,7 @@ fn tokens() -> String {
         role("reader", "{ verbs = [\"read\", \"observe\"] }"),
         role("nobody", ""),
         role("worker", "{ verbs = [\"lease\"] }, { verbs = [\"lock\"], prefix = \"jobs/\" }"),
+        role("taker", "{ verbs = [\"read\", \"lock\"], prefix = \"jobs/\" }"),
         role(
             "admin",
             "{ verbs = [\"read\", \"write\", \"lease\", \"lock\", \"observe\", \"operate\"] }",
@@ -39,6 +40,7 @@ fn tokens() -> String {
         token("app", "app", ""),
         token("reader", "reader", ""),
         token("worker", "worker", ""),
+        token("taker", "taker", ""),
         token("admin", "admin", ""),
         token("nobody", "nobody", ""),
         token("over", "admin", "expires = 2026-01-01T00:00:00Z"),

@@ -111,8 +111,17 @@ fn bad_requests_take_no_lock() {
             "{token}"
         );
     }
+    let taker = Client::builder([format!("http://{}", server.address)]).token("taker-token");
+    let mut any = HoldOptions::default();
+    any.any = true;
+    let held = runtime().block_on(async {
+        taker.build()?.hold_with("jobs/", &LockOptions::default(), &any).await.map(drop)
+    });
+    assert!(held.unwrap_err().to_string().contains("no lease permission"));
     let locks = auth::ask(&server, "admin-token", "GET", "/v1/locks", "");
     assert!(String::from_utf8_lossy(&locks.body).contains(r#""locks":[]"#));
+    // Without renewals, the lock lasts for its TTL.
+    assert_eq!(auth::ask(&server, "taker-token", "POST", "/v1/locks/jobs/", NOW).status, 200);
 
     let held = Cluster::start(1, "[cluster]\nhold_upgrade = true\n");
     let node = &held.nodes[0];

@@ -116,9 +116,10 @@ class Site:
 def check_poison(site: Site) -> None:
     group = Group(site, "poison", "workers", "poison")
     for language in LANGUAGES:
-        site.db.put(f"poison/{language}", {"name": language})
+        site.db.put(f"poison/{language}", "not JSON")
         assert group.start().wait() == 0
-        assert not site.db.count("poison/") and site.db.get(f"dead/poison/{language}")
+        assert not site.db.count("poison/") and (dead := site.db.get(f"dead/poison/{language}"))
+        assert dead.text == "not JSON"
     assert group.log.read_text().split()[1::2] == ["true", "true", "true", "false"] * len(LANGUAGES)
     print("ok: a job is moved aside after three attempts", flush=True)
 

@@ -68,6 +68,7 @@ class LockRequest(TypedDict):
     stay_queued: NotRequired[bool]
     ttl: NotRequired[str | int | None]
     wait: NotRequired[str | int | None]
+    will_renew: NotRequired[bool]
 
 
 class Group(TypedDict):

@@ -275,4 +275,8 @@ pub struct LockRequest {
     /// permissions `read` and `lock` on the whole prefix.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any: bool,
+    /// The client intends to renew the lease. A caller without the permission `lease` then gets 403, instead of a
+    /// lock that it cannot keep.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub will_renew: bool,
 }

@@ -213,7 +213,11 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     let waiter = admission::rest_stream_permit(&context)?;
     let _shutdown = admission::shutdown_permit(&context)?;
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
-    let mut options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
+    let request: LockRequest = json_body::json(&body)?;
+    if request.will_renew {
+        context.precheck(&[Permission::all(Verb::Lease)])?;
+    }
+    let mut options = lock_options(request, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
     options.etcd = joins_etcd_queue(&head.headers)?;
     if options.any && options.etcd {

@@ -2,6 +2,12 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 
+const isTaken = (seat) =>
+  reserve(seat, "bob").then(
+    () => false,
+    (error) => error instanceof PreconditionFailedError || Promise.reject(error),
+  );
+
 const expired = await reserve("late-js", "ann", 200);
 for (let number = 0; ; number++) {
   await sleep(200);
@@ -18,9 +24,9 @@ for (let number = 0; ; number++) {
 
   const seat = `js-${number}`;
   const reservation = await reserve(seat, "ann");
-  assert.ok(reservation && !(await reserve(seat, "bob")) && (await confirm(seat, "ann", reservation)));
+  assert.ok((await isTaken(seat)) && (await confirm(seat, "ann", reservation)));
   assert.equal((await db.get(`seats/${seat}`)).ttl, undefined);
-  if (await reserve("late-js", "bob")) {
+  if (!(await isTaken("late-js"))) {
     assert.ok(!(await confirm("late-js", "ann", expired)));
     console.log("expired");
   }

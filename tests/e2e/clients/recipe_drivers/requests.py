@@ -4,6 +4,15 @@
 import itertools
 import time
 
+
+def is_taken(seat):
+    try:
+        reserve(seat, "bob")
+    except mmapd.PreconditionFailed:
+        return True
+    return False
+
+
 expired = reserve("late-python", "ann", 0.2)
 for number in itertools.count():
     time.sleep(0.2)
@@ -20,9 +29,9 @@ for number in itertools.count():
 
     seat = f"python-{number}"
     reservation = reserve(seat, "ann")
-    assert reservation and not reserve(seat, "bob") and confirm(seat, "ann", reservation)
+    assert is_taken(seat) and confirm(seat, "ann", reservation)
     assert db.get(f"seats/{seat}").ttl is None
-    if reserve("late-python", "bob"):
+    if not is_taken("late-python"):
         assert not confirm("late-python", "ann", expired)
         print("expired", flush=True)
     print("round", flush=True)

@@ -4,11 +4,46 @@ import base64
 from contextlib import suppress
 
 from .. import _schema
-from .._errors import Error, NotFound
+from .._errors import Closed, Error, NotFound
 from .._protocol import Request, named
 from .._values import duration, key_bytes, to_json
 from .leases import Lease
-from .scope import Scope
+from .runtime import Task
+from .scope import Resource, Scope
+
+
+def _release_request(held: _schema.LockHeld) -> Request:
+    name = key_bytes(held.get("name") or base64.b64decode(held.get("name_b64") or ""))
+    return named("DELETE", "locks", name, token=held["token"])
+
+
+class _Withdrawal(Resource):
+    """Releases the lock that a request of unknown outcome may have taken, which would block a key for a whole TTL.
+
+    It runs in the background, because the caller has stopped waiting. Closing the client waits for it.
+    """
+
+    def __init__(self, scope: Scope, request: Request) -> None:
+        super().__init__(scope)
+        self._request = request
+        self._task: Task | None = None
+
+    async def _start(self) -> None:
+        self._task = Task(self._withdraw, "mmapd cleanup")
+
+    async def _withdraw(self) -> None:
+        self._request.deadline = self._transport.timeout
+        with suppress(Error):
+            # The idempotency key finds the lock, or makes a delayed copy of the request harmless.
+            reply = await self._transport.send(self._request)
+            release = _release_request(reply.json())
+            release.origin, release.deadline, release.queued = reply.cluster, self._transport.timeout, False
+            await self._transport.send(release.as_write())
+        self._scope.remove(id(self))
+
+    async def _stop(self) -> None:
+        if self._task:
+            await self._task.join()
 
 
 class KeyLease(Lease):
@@ -23,11 +58,10 @@ class KeyLease(Lease):
         super().__init__(scope, ttl, deadline)
         self._prefix = prefix
         self._owner = owner
-        # A request that was cancelled, and may have locked a key.
-        self._cancelled: Request | None = None
+        self._of_unknown_outcome: Request | None = None
 
     def _grant_request(self) -> Request:
-        body: _schema.LockRequest = {"any": True, "ttl": duration(self._ttl), "owner": self._owner}
+        body: _schema.LockRequest = {"any": True, "will_renew": True, "ttl": duration(self._ttl), "owner": self._owner}
         request = named("POST", "locks", self._prefix)
         request.body = to_json(body)
         return request
@@ -36,24 +70,21 @@ class KeyLease(Lease):
         try:
             reply = await self._send(request)
         except BaseException as error:
-            if not isinstance(error, Exception):
-                self._cancelled = request
+            if not isinstance(error, Error) or error.may_have_applied:
+                self._of_unknown_outcome = request
             raise
         held: _schema.LockHeld = reply.json()
         self.held = held
         return held["lease"]
 
     async def _stop(self) -> None:
-        if request := self._cancelled:
-            # Its idempotency key finds the lock, which would otherwise be held for a whole TTL.
-            request.deadline = 0
-            with suppress(Error):
-                self._id = await self._create(request)
+        if self._of_unknown_outcome:
+            with suppress(Closed):
+                await _Withdrawal(self._scope, self._of_unknown_outcome)._open()
         await super()._stop()
 
     def _revoke_request(self, lease: int) -> Request:
-        name = key_bytes(self.held.get("name") or base64.b64decode(self.held.get("name_b64") or ""))
-        return named("DELETE", "locks", name, token=self.held["token"])
+        return _release_request(self.held)
 
     def _was_gone(self, error: NotFound) -> None:
         self._lose(error, precedes_close=True)
