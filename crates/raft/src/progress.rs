@@ -62,6 +62,8 @@ pub struct Progress {
     pub(super) read_seq: u64,
     /// The newest commit index sent to the follower, capped at the entries that it has.
     pub(super) sent_commit: Index,
+    /// The newest heartbeat only announced a commit, when the follower had all entries.
+    pub(super) was_current: bool,
     /// See [`crate::Raft::set_distance`].
     pub(super) distance: u64,
     /// See [`crate::Raft::set_fit`].
@@ -80,6 +82,7 @@ impl Progress {
             has_responded: false,
             read_seq: 0,
             sent_commit: Index(0),
+            was_current: false,
             distance: 0,
             is_fit: true,
         }

@@ -281,8 +281,26 @@ impl Raft {
         let Some(progress) = leader.progress.get_mut(&to) else { return };
         let commit = self.commit.min(progress.matched);
         progress.sent_commit = progress.sent_commit.max(commit);
+        progress.was_current = false;
         let read_seq = leader.rounds.seq();
         self.send(to, Message::Heartbeat { commit, read_seq });
+    }
+
+    /// Tells followers that all entries are committed, because no append will, and their watches wait for it.
+    fn announce_commit(&mut self) {
+        let last = self.last().index;
+        let Role::Leader(leader) = &mut self.role else { return };
+        if self.commit < last {
+            return;
+        }
+        let is_waiting = |it: &Progress| it.matched == last && !it.knows_commit(last);
+        let waiting = leader.progress.iter().filter(|(_, it)| is_waiting(it));
+        for to in waiting.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.send_heartbeat(to);
+            if let Role::Leader(leader) = &mut self.role {
+                leader.progress.entry(to).and_modify(|it| it.was_current = true);
+            }
+        }
     }
 
     /// Records a follower's response and its newest read round.
@@ -315,6 +333,8 @@ impl Raft {
         self.maybe_commit(out);
         self.confirm_round(out);
         self.replicate(from, out);
+        // The slower follower acknowledges after the commit.
+        self.announce_commit();
         self.continue_transfer(from);
     }
 
@@ -364,7 +384,8 @@ impl Raft {
     pub(super) fn heartbeat_reply(&mut self, from: NodeId, read_seq: u64, out: &mut Effects) {
         let last = self.last().index;
         let Some(progress) = self.heard(from, read_seq) else { return };
-        let is_behind = progress.matched < last;
+        // Appends that followed the heartbeat are not overdue.
+        let is_behind = progress.matched < last && !progress.was_current;
         match &mut progress.flow {
             ReplicationState::Probe { entries: Some(entries), .. } => {
                 entries.is_repeated = true;
@@ -412,6 +433,7 @@ impl Raft {
         }
         self.open_round(out);
         self.continue_change(out);
+        self.announce_commit();
     }
 }
 

@@ -37,7 +37,7 @@ fn a_quiet_leader_counts_until_its_next_heartbeats() {
     assert_eq!(one.host.raft.quiet_ticks(), 3);
     one.hear(2, 2, accepted(1));
     one.hear(3, 2, accepted(1));
-    assert_eq!(one.host.raft.quiet_ticks(), 0, "the others do not know that it is committed");
+    assert_eq!(one.host.raft.quiet_ticks(), 3, "the commit was announced at once");
     let heartbeats = one.tick(4);
     assert!(!heartbeats.is_empty());
     let quiet = one.host.raft.quiet_ticks();
