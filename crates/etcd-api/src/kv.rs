@@ -22,7 +22,7 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<Ran
     let view = call.view(&reader, request.serializable).await?;
     let revision = readable(&view, request.revision)?;
     if request.range_end.is_empty() {
-        if let Some(read) = reads::pages_of(&call, &view, &request.key, call.local_timeout) {
+        if let Some(read) = reads::pages_of(&call, &view, &[&request.key], call.local_timeout) {
             read.await?;
         }
         if let Some(reply) = read_short(&call, &view, &query, revision) {

@@ -201,20 +201,20 @@ pub async fn try_catch_up(context: &RequestContext, timeout: Duration) {
     }
 }
 
-/// If a key is not cached, returns a future that reads its pages. A page fault would block all
+/// If keys are not cached, returns a future that reads their pages. A page fault would block all
 /// connections of the calling thread.
 pub fn pages_of<'a>(
     context: &'a RequestContext,
     view: &View,
-    key: &[u8],
+    keys: &[&[u8]],
     timeout: Duration,
 ) -> Option<BoxFuture<'a, Result<(), ApiError>>> {
-    if !view.would_block(key) {
+    if !keys.iter().any(|key| view.would_block(key)) {
         return None;
     }
     // A short timeout is meant for the leader. It must not fail a read that needs only this disk.
     let timeout = timeout.max(context.config.limits.request_timeout);
-    Some(read_pages(context, view.clone(), vec![key.to_vec()], timeout))
+    Some(read_pages(context, view.clone(), keys.iter().map(|key| key.to_vec()).collect(), timeout))
 }
 
 pub(crate) fn read_pages(

@@ -71,6 +71,12 @@ fn a_long_read_ends_in_time_or_says_so_and_delays_no_probe() {
     let mut counting: Vec<TcpStream> = (0..30).map(|_| begin(&server, &counts)).collect();
     assert_eq!(server.ask("GET", "/livez").status, 200);
     assert_eq!(server.ask("GET", "/v1/keys/a/00000").status, 200);
+    let mut combined = server.connect();
+    let gets = r#"{"then":[{"get":{"key":"a/00000"}},{"get":{"key":"none"}}]}"#;
+    let head =
+        format!("POST /v1/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", gets.len());
+    combined.send(format!("{head}\r\n\r\n{gets}").as_bytes());
+    assert_eq!(combined.reply(false).expect("an answer").status, 200);
     assert!(counting.iter().any(|count| !is_answered(count)), "all counts were faster");
     for count in &mut counting {
         let mut text = String::new();

@@ -53,7 +53,7 @@ impl AfterWrite {
             view =
                 reader.view(context, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
         }
-        if let Some(read) = pages_of(context, &view, &key, timeout) {
+        if let Some(read) = pages_of(context, &view, &[&key], timeout) {
             read.await?;
         }
         let is_long = view.get(&key)?.is_some_and(|record| record.value.len() > value::COPIED);

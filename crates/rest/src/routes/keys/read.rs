@@ -113,7 +113,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     let options = reading.options(&context)?;
     let timeout = options.timeout;
     let view = reader.view(&context, options).await?;
-    if let Some(read) = pages_of(&context, &view, &key, timeout) {
+    if let Some(read) = pages_of(&context, &view, &[&key], timeout) {
         read.await?;
     }
     let lookup = KeyLookup { context, reader, head, key, conditions, is_raw: raw == Some(true) };

@@ -30,6 +30,12 @@ use service::reads::ReadOptions;
 use service::{ApiError, Committed, RequestContext, keys, reads};
 use state::{Cost, Meter, Op, OpResult, OwnedRecord, Txn, View};
 
+/// A transaction that only gets so many single keys does not wait behind its caller's long reads. Clients combine
+/// concurrent gets into such transactions.
+const SHORT_READ_KEYS: usize = 128;
+/// The most memory for the result of such a transaction.
+const SHORT_READ_BYTES: usize = 256 << 10;
+
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(transact))]
 }
@@ -125,7 +131,7 @@ async fn read(
     headers: &HeaderMap,
     mut options: ReadOptions,
     txn: Txn,
-    share: ByteShare,
+    mut share: ByteShare,
 ) -> Result<Response, ApiError> {
     let (until, fence) = (Instant::now() + options.timeout, fence(headers)?);
     let reader = reads::txn_reader(context, &txn, fence.clone())?;
@@ -139,18 +145,51 @@ async fn read(
         let answer = TxnAnswer { succeeded: true, revision: view.revision(), results: Vec::new() };
         return Ok(Json(answer).into_response());
     }
+    if fence.is_none()
+        && let Some(keys) = single_keys(&txn)
+    {
+        if let Some(read) = reads::pages_of(context, &view, &keys, options.timeout) {
+            read.await?;
+        }
+        let body_bytes = share.bytes();
+        match respond(&view, &txn, &mut share, |cost| cost.bytes <= SHORT_READ_BYTES) {
+            Ok(response) => return Ok(response),
+            // The long read reports the error, if there is one.
+            Err(_) => share.restart(body_bytes),
+        }
+    }
     let read = move |view: &View, share: &mut ByteShare, slice: &mut Slice| {
         fence.iter().try_for_each(|fence| reads::check_fence(view, fence))?;
-        let body_bytes = share.bytes();
-        let mut allows = |cost: Cost| {
-            share.reserve_total(body_bytes + cost.bytes as u64).is_ok() && slice.proceed()
-        };
-        let read = state::read(view, &txn, &mut Meter::new(&mut allows))?;
-        let answer = answer(&txn, read.try_into()?, view.time_ms());
-        Ok(counted_response(share.take(), Json(answer).into_response()))
+        respond(view, &txn, share, |_| slice.proceed())
     };
     // Boxed, so that writes do not pay for its size.
     Box::pin(reader.charged_read(context, view, share, until, read)).await
+}
+
+/// The keys of a transaction that only gets a few single keys.
+fn single_keys(txn: &Txn) -> Option<Vec<&[u8]>> {
+    if !txn.compares.is_empty() || txn.then.len() > SHORT_READ_KEYS {
+        return None;
+    }
+    let keys = txn.then.iter().map(|step| {
+        if let Op::Get { range, .. } = step { Some(&range.only_key()?[..]) } else { None }
+    });
+    keys.collect()
+}
+
+/// Executes a transaction that only reads, as long as `proceeds` allows.
+fn respond(
+    view: &View,
+    txn: &Txn,
+    share: &mut ByteShare,
+    mut proceeds: impl FnMut(Cost) -> bool,
+) -> Result<Response, ApiError> {
+    let body_bytes = share.bytes();
+    let mut allows =
+        |cost: Cost| proceeds(cost) && share.reserve_total(body_bytes + cost.bytes as u64).is_ok();
+    let read = state::read(view, txn, &mut Meter::new(&mut allows))?;
+    let answer = answer(txn, read.try_into()?, view.time_ms());
+    Ok(counted_response(share.take(), Json(answer).into_response()))
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.
