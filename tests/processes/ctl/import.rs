@@ -156,6 +156,22 @@ fn load_works_with_a_low_limit_of_operations() {
     }
 }
 
+/// After a batch of new keys, `load` writes without reading first.
+#[test]
+fn load_notices_existing_keys_late_in_a_long_file() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    ctl.says(&["put", "k4500", "mine"]);
+    ctl.says(&["put", "k4501", "a"]);
+    let line = |nth| json!({"key": format!("k{nth:04}"), "value": "a"}).to_string() + "\n";
+    let file: String = (0..5000).map(line).collect();
+    let done = ctl.with_input(&["load", "-", "-o", "json"], file.as_bytes());
+    let counts: Json = serde_json::from_slice(&done.stdout).unwrap();
+    let counts = ["written", "unchanged", "differing"].map(|name| counts[name].as_u64());
+    assert_eq!(counts, [4998, 1, 1].map(Some), "{}", text(&done.stderr));
+    assert_eq!(ctl.says(&["get", "k4500"]), "mine");
+}
+
 #[tokio::test]
 async fn the_rust_client_deserializes_an_imported_file() {
     #[derive(Debug, PartialEq, serde::Deserialize)]

@@ -1,5 +1,6 @@
 //! Writes a configuration file in one transaction if it fits, and anything else in batches.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
@@ -16,7 +17,9 @@ use api::exported::Exported;
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
 
 /// Maximum keys in a batch.
-const BATCH: usize = 128;
+const BATCH: usize = 2048;
+/// Maximum reads in a transaction, unless the server allows fewer. It is the limit of `mmapd etcd`.
+pub(super) const READS: usize = 128;
 /// Maximum value bytes in a batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// How many keys with conflicting values are listed by name.
@@ -34,6 +37,7 @@ struct Pending {
 #[derive(Default)]
 struct Batch {
     keys: Vec<Pending>,
+    names: HashSet<Vec<u8>>,
     bytes: usize,
 }
 
@@ -50,6 +54,8 @@ pub(super) struct Loader<'a> {
     pub(super) mistyped: Vec<Vec<u8>>,
     /// The most reads in a transaction. It is learned from the server's rejection.
     pub(super) reads_max: usize,
+    /// Whether a read has found one of the file's keys.
+    pub(super) has_found_key: bool,
     /// The revisions of the confirmed writes.
     pub(super) revisions: Revisions,
 }
@@ -85,10 +91,11 @@ impl Loader<'_> {
         }
         let is_full = batch.keys.len() == BATCH || batch.bytes + key.value.len() > BATCH_BYTES;
         // A duplicate key starts a new batch, so that it is written after its first occurrence.
-        if is_full || batch.keys.iter().any(|it| it.key.key == key.key) {
+        if is_full || batch.names.contains(&key.key) {
             Handle::current().block_on(self.write(std::mem::take(batch).keys))?;
         }
         batch.bytes += key.value.len();
+        batch.names.insert(key.key.clone());
         batch.keys.push(Pending { key, was_sent: false });
         Ok(())
     }
@@ -163,7 +170,7 @@ impl Loader<'_> {
         settings: &'k [Exported],
     ) -> Result<(Vec<Change>, Vec<&'k [u8]>), Error> {
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
-        for chunk in settings.chunks(BATCH) {
+        for chunk in settings.chunks(READS) {
             for (setting, stored) in chunk.iter().zip(self.read(chunk.iter()).await?) {
                 match &stored {
                     Some(stored) if self.is_unchanged(setting, stored) => {
@@ -181,12 +188,19 @@ impl Loader<'_> {
         Ok((changes, differing))
     }
 
-    /// Writes distinct keys. Each write is conditional on the state that was just read, so retries
+    /// Writes distinct keys. Each write is conditional on the state that was just read or is expected, so retries
     /// are safe and concurrent updates are not lost.
     async fn write(&mut self, mut left: Vec<Pending>) -> Result<(), Failure> {
         let mut last_success = Instant::now();
+        // If all keys so far were new, these probably are too.
+        let mut expects_absent =
+            self.counts.written > 0 && !self.has_found_key && !self.options.dry_run;
         while !left.is_empty() {
-            let found = self.read(left.iter().map(|it| &it.key)).await.map_err(Failure::of_read)?;
+            let found = if std::mem::take(&mut expects_absent) {
+                vec![None; left.len()]
+            } else {
+                self.read(left.iter().map(|it| &it.key)).await.map_err(Failure::of_read)?
+            };
             let (mut batch, mut sent) = (self.client.batch(), Vec::new());
             for (pending, found) in left.drain(..).zip(found) {
                 let key = &pending.key;
@@ -284,6 +298,7 @@ impl Loader<'_> {
                 entries => found.extend(entries?),
             }
         }
+        self.has_found_key |= found.iter().any(Option::is_some);
         Ok(found)
     }
 

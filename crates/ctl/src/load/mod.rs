@@ -87,7 +87,8 @@ impl Load {
             lists_keys,
             retyping: file.retyping(),
             mistyped: Vec::new(),
-            reads_max: usize::MAX,
+            reads_max: loader::READS,
+            has_found_key: false,
             revisions: Revisions::default(),
         };
         let loaded = block_in_place(|| loader.load(file, &bar));
