@@ -44,11 +44,10 @@ export class Connections {
   }
 
   /** The connections of a replaced agent finish their requests, and close once idle. */
-  #agentFor(url: string, tls: Tls | undefined): http.Agent {
-    const { origin, protocol } = new URL(url);
+  #agentFor({ origin, protocol }: URL, tls: Tls | undefined): http.Agent {
     const pool = this.#pools.get(origin);
     if (pool && pool.tls === tls) return pool.agent;
-    this.closeIdle(url);
+    this.closeIdle(origin);
     const agent = protocol === "https:" ? new https.Agent({ ...POOL, ...tls }) : new http.Agent(POOL);
     this.#pools.set(origin, { tls, agent });
     return agent;
@@ -57,9 +56,10 @@ export class Connections {
   #send(url: string, init: RequestInit, connectTimeout: number, tls?: Tls): Promise<HttpResponse> {
     const { method, headers, body, signal } = init;
     const isPlain = !url.startsWith("https:");
-    const agent = this.#agentFor(url, tls);
+    const parsed = new URL(url);
+    const agent = this.#agentFor(parsed, tls);
     return new Promise((resolve, reject) => {
-      const request = (isPlain ? http : https).request(url, {
+      const request = (isPlain ? http : https).request(parsed, {
         method,
         headers: headers as Record<string, string>,
         agent,
@@ -95,18 +95,27 @@ export class Connections {
 function adapt(message: http.IncomingMessage): HttpResponse {
   // The reader reports errors, also those that occur before it reads.
   message.on("error", () => {});
-  const chunks = message[Symbol.asyncIterator]();
-  const status = message.statusCode ?? 0;
-  const text = async () => {
-    const all = [];
-    for await (const chunk of chunks) all.push(chunk);
-    return Buffer.concat(all).toString();
+  let chunks: AsyncIterator<Uint8Array> | undefined;
+  const read = () => {
+    chunks ??= message[Symbol.asyncIterator]();
+    return chunks.next();
   };
+  const status = message.statusCode ?? 0;
+  // Events cost much less than the iterator.
+  const text = () =>
+    new Promise<string>((resolve, reject) => {
+      const all: Uint8Array[] = [];
+      if (message.destroyed) reject(message.errored ?? new Error("the connection was closed"));
+      message.on("data", (chunk) => all.push(chunk));
+      message.on("end", () => resolve(Buffer.concat(all).toString()));
+      message.on("error", reject);
+      message.on("close", () => message.readableEnded || reject(new Error("the connection was closed")));
+    });
   return {
     status,
     ok: status >= 200 && status < 300,
     headers: { get: (name) => message.headers[name]?.toString() ?? null, has: (name) => name in message.headers },
-    body: { getReader: () => ({ read: () => chunks.next() }) },
+    body: { getReader: () => ({ read }) },
     text,
     json: async () => JSON.parse(await text()),
   };

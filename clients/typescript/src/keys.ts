@@ -60,7 +60,12 @@ export class Keys {
 
   /** Reads a key. Returns undefined if it does not exist. */
   async get(key: Key, options: ReadOptions = {}): Promise<Entry | undefined> {
-    return (await this.#read(key, options, this.session.call("get", "read", options, READ_OPTIONS))).entry;
+    const call = this.session.call("get", "read", options, READ_OPTIONS);
+    if (options.revision !== undefined || options.consistency !== undefined)
+      return (await this.#read(key, options, call)).entry;
+    const { prefix, transport } = this.session;
+    const found = await transport.gets.get(prefix.full(key), call);
+    return found && prefix.entryWithTtl(found);
   }
 
   /** Writes a key, and returns the new revision. */

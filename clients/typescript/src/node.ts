@@ -3,6 +3,7 @@
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import { isAbsolute, join } from "node:path";
+import * as timers from "node:timers";
 import { capturingNode, countUncaptured } from "./capture.js";
 import { Connections } from "./connections.js";
 import { read, tlsFromFiles, tokenFromFile } from "./credentials.js";
@@ -20,6 +21,9 @@ import { checkVariables, mayRead } from "./variables.js";
 export * from "./index.js";
 
 files.open = storedFile;
+
+// Saved here, because a test's fake timers replace the module's function.
+const { setImmediate: defer } = timers;
 
 interface Context {
   endpoints?: string[];
@@ -82,7 +86,10 @@ export function connect(target: Target = {}): Client {
   const needsTls = !options.fetch && endpoints.some((url) => url.startsWith("https:"));
   const tls = needsTls ? tlsFromFiles({ cacert, cert, key }, saved.ca, log) : undefined;
   const connections = new Connections(tls);
+  // The user's functions may depend on the caller, so one caller's get must not run with another's token.
+  const combinesGets = !options.fetch && typeof options.token !== "function";
   const platform = {
+    defer: combinesGets ? (flush: () => void) => void defer(flush) : undefined,
     fetch: connections.fetch.bind(connections),
     closeIdle: connections.closeIdle.bind(connections),
     signIn: () => tokenCommand?.signIn(),

@@ -25,7 +25,11 @@ export class Prefix {
   }
 
   full(key: Key): Uint8Array {
-    return Uint8Array.from([...this.#bytes, ...keyBytes(key)]);
+    const relative = keyBytes(key);
+    const full = new Uint8Array(this.#bytes.length + relative.length);
+    full.set(this.#bytes);
+    full.set(relative, this.#bytes.length);
+    return full;
   }
 
   relative(full: Key): string {

@@ -12,6 +12,7 @@ import {
   UnavailableError,
 } from "./errors.js";
 import { Failover } from "./failover.js";
+import { Gets } from "./gets.js";
 import { Placement, Timeouts } from "./load.js";
 import { Log } from "./log.js";
 import type { ClientOptions } from "./options.js";
@@ -41,6 +42,8 @@ export interface Platform {
   signIn?: () => Promise<void> | undefined;
   /** Looks for newer credentials, after a node has rejected this token. */
   reload?: (rejected: string) => void;
+  /** Calls a function at the end of this iteration of the event loop. With it, concurrent gets share a request. */
+  defer?: (flush: () => void) => void;
   close?: () => void;
 }
 
@@ -85,6 +88,7 @@ export class Transport {
   readonly idleTimeout: number;
   readonly log: Log;
   readonly clusters: Clusters;
+  readonly gets: Gets;
   /** The connections of open streams, with their URLs. */
   readonly streams = new Map<Scope, string>();
   /** The current node is this number modulo the number of URLs. */
@@ -115,6 +119,7 @@ export class Transport {
     this.idleTimeout = options.idleTimeout ?? 30_000;
     this.log = new Log(options.logger);
     this.clusters = new Clusters(this.log);
+    this.gets = new Gets(this, platform.defer);
     this.#token = typeof token === "function" ? token : checkedToken(token ?? "");
     this.#platform = platform;
     this.#send = platform.fetch && !custom ? platform.fetch : (url, init) => (custom ?? fetch)(url, init);

@@ -129,10 +129,10 @@ describe("faults", { concurrency: true }, () => {
   withNode("requests queue for connections, and locks do not", async (_, url) => {
     using proxy = await startProxy(url);
     await using db = client(proxy.url, { maxConnections: 2, deadline: 0, timeout: 60_000 });
-    await Promise.all(Array.from({ length: 100 }, () => db.get("a")));
+    await Promise.all(Array.from({ length: 100 }, () => db.count("a")));
     assert.ok(proxy.connections <= 4, `${proxy.connections} connections`);
     proxy.ignored = /stuck/;
-    const stuck = [1, 2, 3].map(() => assert.rejects(db.get("stuck"), { name: "ClosedError" }));
+    const stuck = [1, 2, 3].map(() => assert.rejects(db.count("stuck"), { name: "ClosedError" }));
     await assert.rejects(db.put("a", 1, { timeout: 20 }), { name: "UnavailableError", mayHaveApplied: false });
     await db.withLock("a", () => db.watch(), { strict: true });
     await db.close();
@@ -143,7 +143,7 @@ describe("faults", { concurrency: true }, () => {
     using proxy = await startProxy(url);
     proxy.ignored = /./;
     await using db = client(proxy.url, { maxConnections: 1, deadline: 50, timeout: 50 });
-    await Promise.all(Array.from({ length: 100 }, () => assert.rejects(db.get("a"), UnavailableError)));
+    await Promise.all(Array.from({ length: 100 }, () => assert.rejects(db.count("a"), UnavailableError)));
     assert.ok(proxy.requests.length < 10);
   });
 

@@ -139,7 +139,7 @@ withNode("a closed connection is retried once at the same node", async (_, url) 
   using first = await startProxy(url);
   using second = await startProxy(url);
   await using db = client([first.url, second.url]);
-  await Promise.all([db.get("a"), db.get("a"), db.get("a")]);
+  await Promise.all([db.count("a"), db.count("a"), db.count("a")]);
   // The client has not yet noticed that all three are closed.
   first.restart(url);
   await db.put("a", 1);
