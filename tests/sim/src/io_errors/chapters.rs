@@ -172,10 +172,12 @@ fn shrinking(life: &mut Life) {
     life.until("a longer file", |lab| size(lab) > Some(900_000));
     life.arm();
     // Pages at the end of the file move only when they are written again. An election may have put
-    // the record of terms there, which shares its page with the leases.
+    // the record of terms there, which shares its page with the leases. The name of the deleted key
+    // shares its page with long values that were replaced.
     let request = |life: &mut Life| {
         let (leader, grant) = (life.leader(), Command::Grant { id: 0, ttl_ms: 60_000 });
         life.lab.event(leader, Event::Propose(vec![(u64::MAX, grant.encode())]));
+        life.put_value("replaced", &"y".repeat(5000));
         life.put(7000);
     };
     life.insist("a shorter file", request, |lab| size(lab).is_some_and(|size| size < 900_000));
