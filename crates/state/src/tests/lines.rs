@@ -69,6 +69,7 @@ fn random_workers_get_the_keys_of_the_model() {
                 .needs_allowance()
                 .then(|| Allowance { payer: rng.below(2), limit: u64::MAX });
             let mut actual = machine.ask(Request { allowance, ..command.clone().into() });
+            #[expect(clippy::wildcard_enum_match_arm, reason = "other results need no adjustment")]
             match &mut actual {
                 Applied::Revoked { revision, .. } => {
                     *revision = 0;

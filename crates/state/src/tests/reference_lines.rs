@@ -62,6 +62,7 @@ impl Lines {
     }
 
     /// `None`: the command is not a worker's. A revocation has revision 0.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the model knows only locks and leases")]
     pub(super) fn execute(
         &mut self,
         index: u64,
