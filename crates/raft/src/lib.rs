@@ -93,7 +93,8 @@
 //! * The leader's disk counts like any other: an entry may be committed before the leader has it on
 //!   its own disk (10.2.1). The leader applies it only afterwards.
 //! * Heartbeats are separate messages and never wait behind appends. A new commit index that no
-//!   append carries is sent at once if it covers the whole log, and otherwise at the next tick.
+//!   append carries is sent at once if it covers the whole log and writes are sparse, and
+//!   otherwise at the next tick.
 //!
 //! Quiescence is left out.
 

@@ -64,6 +64,8 @@ pub struct Progress {
     pub(super) sent_commit: Index,
     /// The newest heartbeat only announced a commit, when the follower had all entries.
     pub(super) was_current: bool,
+    /// The commits that were announced to it since the last tick.
+    pub(super) announcements: u32,
     /// See [`crate::Raft::set_distance`].
     pub(super) distance: u64,
     /// See [`crate::Raft::set_fit`].
@@ -83,6 +85,7 @@ impl Progress {
             read_seq: 0,
             sent_commit: Index(0),
             was_current: false,
+            announcements: 0,
             distance: 0,
             is_fit: true,
         }

@@ -25,6 +25,10 @@ use super::types::{Index, LogId, NodeId};
 use super::witness::Reliance;
 use super::{Raft, Role};
 
+/// The most commits that a follower is told of between two ticks. At a higher rate the next append soon
+/// carries the commit index, and the additional messages would slow down a client that writes continuously.
+const ANNOUNCEMENTS_MAX: u32 = 4;
+
 /// The state that a node has only while it leads.
 #[derive(Debug)]
 pub(super) struct Leader {
@@ -236,6 +240,7 @@ impl Raft {
         for (&id, progress) in &mut leader.progress {
             progress.silent_ticks = progress.silent_ticks.saturating_add(1);
             progress.ticks_since_stored = progress.ticks_since_stored.saturating_add(1);
+            progress.announcements = 0;
             if is_due || !progress.knows_commit(self.commit) {
                 targets.push(id);
             }
@@ -293,12 +298,17 @@ impl Raft {
         if self.commit < last {
             return;
         }
-        let is_waiting = |it: &Progress| it.matched == last && !it.knows_commit(last);
+        let is_waiting = |it: &Progress| {
+            it.matched == last && !it.knows_commit(last) && it.announcements < ANNOUNCEMENTS_MAX
+        };
         let waiting = leader.progress.iter().filter(|(_, it)| is_waiting(it));
         for to in waiting.map(|(&id, _)| id).collect::<Vec<_>>() {
             self.send_heartbeat(to);
-            if let Role::Leader(leader) = &mut self.role {
-                leader.progress.entry(to).and_modify(|it| it.was_current = true);
+            if let Role::Leader(leader) = &mut self.role
+                && let Some(progress) = leader.progress.get_mut(&to)
+            {
+                progress.was_current = true;
+                progress.announcements += 1;
             }
         }
     }
