@@ -14,7 +14,7 @@ use super::audit::AuditRecord;
 use super::cluster_settings::Disagreements;
 use super::error::ApiError;
 use super::key_fetches::KeyFetches;
-use super::locks::Lines;
+use super::lock_lines::Lines;
 use super::monitor::Monitor;
 use super::pacing::{Pacer, QuietSince};
 use super::pending_logins::PendingLogins;

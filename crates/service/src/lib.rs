@@ -28,6 +28,7 @@ mod key_fetches;
 pub mod keys;
 mod lease_access;
 pub mod leases;
+mod lock_lines;
 pub mod locks;
 pub mod maintenance;
 pub mod member_names;

@@ -222,6 +222,6 @@ fn lock_run_gives_its_job_the_key_and_its_fence() {
                 .arg(program),
         )
     };
-    assert_eq!(run(), (Some(0), "slots/2;é slots/2;é\n".into()));
+    assert_eq!(run(), (Some(0), "slots/2;\u{e9} slots/2;\u{e9}\n".into()));
     assert_eq!(run().0, Some(4));
 }

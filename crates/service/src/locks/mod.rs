@@ -1,6 +1,5 @@
 //! Acquiring and releasing locks with a fair queue and fencing tokens.
 
-mod lines;
 mod queue;
 
 use std::time::Duration;
@@ -14,7 +13,6 @@ use crate::error::ApiError;
 use crate::release::Releasing;
 use crate::writes::{Committed, WriteOptions, propose, typed};
 use credentials::auth::{Permission, Verb};
-pub(crate) use lines::Lines;
 use queue::{Place, QueuedLock, WaitError};
 use state::{Applied, Command, KeyLock, KeyRange};
 

@@ -16,16 +16,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Acquired, Lines, LockOptions};
+use super::{Acquired, LockOptions};
 use crate::error::ApiError;
+use crate::lock_lines::{Lines, RETRY_PAUSE};
 use crate::{RequestContext, log_late};
 use replica::node::{Handle, ReadError, WriteError};
 use replica::tasks;
 use state::{Applied, Awaited, Claim, Command, View};
 use store::StoreError;
 
-/// Pause before the next attempt, if the node could not take a command.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A node that notices a timeout this late was hung. No client retries on another node sooner.
 const LATE: Duration = Duration::from_secs(1);
 /// How long a node needs after a hang to detect disconnected clients.

@@ -12,10 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::queue::RETRY_PAUSE;
 use replica::node::Handle;
 use state::{Applied, Awaited, Command};
 
+/// Pause before the next attempt, if the node could not take a command.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after a search that has exceeded its budget, or could not read the database.
 const COSTLY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -48,7 +49,7 @@ impl Lines {
 
     /// Serves the line of `prefix` whenever no other request does. This replica must have applied the
     /// caller's place, because an empty line needs no command.
-    pub(super) async fn serve(
+    pub(crate) async fn serve(
         &self,
         node: &Handle,
         prefix: &Bytes,
