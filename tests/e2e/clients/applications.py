@@ -159,7 +159,10 @@ def run_faults(site: Site, workers: int, jobs: int) -> None:
     print(f"ok: {len(slots.lines()) // 2} turns in {SLOTS} slots", flush=True)
 
     def has_finished() -> bool:
-        return {words[2] for words in queue.lines() if words[1] == "end"} == set(names) and not db.count("jobs/")
+        ended = {words[2] for words in queue.lines() if words[1] == "end"}
+        # A worker can be killed after its handler's last write, which replaces the job, but before it logs the end.
+        replaced = {name.removesuffix("-again") for name in ended}
+        return ended | replaced == set(names) and not db.count("jobs/")
 
     wait_for(has_finished, "all jobs have run", 600, 0.5)
     assert all(len(set(running)) == len(running) for running in queue.holders()), "two workers had one job"
