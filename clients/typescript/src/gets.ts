@@ -10,7 +10,7 @@ import { toBase64, toJson } from "./values.js";
 /** The server executes a transaction of so many single keys without a wait, as it does a get. */
 const MAX_KEYS = 128;
 /** These reject a transaction because of one key or its size, so each get needs a request of its own. */
-const NOT_FOR_ALL = [403, 413, 414, 422];
+const RETRY_SINGLY_STATUSES = [403, 413, 414, 422];
 
 type Found = Schema["Envelope"] | undefined;
 
@@ -19,6 +19,21 @@ interface Get {
   call: Call;
   resolve(found: Found | Promise<Found>): void;
   reject(error: unknown): void;
+}
+
+/** Sends the GET of one key. A missing key is no error. */
+export async function readKey(
+  transport: Transport,
+  request: Request,
+  call: Call,
+): Promise<{ found: Found; cluster?: string }> {
+  try {
+    const { body, cluster } = await transport.send<Schema["Envelope"]>(request, call);
+    return { found: body, cluster };
+  } catch (error) {
+    if (error instanceof NotFoundError && !call.signal?.aborted) return { found: undefined, cluster: error.cluster };
+    throw error;
+  }
 }
 
 export class Gets {
@@ -56,13 +71,7 @@ export class Gets {
   }
 
   async #sendAlone(key: Uint8Array, call: Call, deadline?: number): Promise<Found> {
-    const request = { ...named("GET", "keys", key), deadline };
-    try {
-      return (await this.#transport.send<Schema["Envelope"]>(request, call)).body;
-    } catch (error) {
-      if (error instanceof NotFoundError && !call.signal?.aborted) return undefined;
-      throw error;
-    }
+    return (await readKey(this.#transport, { ...named("GET", "keys", key), deadline }, call)).found;
   }
 
   /** The request lasts as long as any of its callers waits. */
@@ -72,7 +81,7 @@ export class Gets {
     const waiting = new Set(gets);
     const shared = new AbortController();
     const unlinks = gets.map((get) =>
-      onLeaving(get.call, until, (reason) => {
+      onCancelOrTimeout(get.call, until, (reason) => {
         get.reject(reason);
         if (waiting.delete(get) && !waiting.size) shared.abort(reason);
       }),
@@ -82,7 +91,7 @@ export class Gets {
       const call = { signal: shared.signal, until };
       ({ results } = (await this.#transport.send<Schema["TxnAnswer"]>(transaction(gets), call)).body);
     } catch (error) {
-      if (!(error instanceof MmapdError && NOT_FOR_ALL.includes(error.status ?? 0))) {
+      if (!(error instanceof MmapdError && RETRY_SINGLY_STATUSES.includes(error.status ?? 0))) {
         for (const get of waiting) get.reject(error);
         return;
       }
@@ -107,7 +116,11 @@ function transaction(gets: Get[]): Request {
 }
 
 /** Calls `leave` if a call is cancelled, or times out before the request does at `end`. Returns a function that stops this. */
-function onLeaving({ signal, until }: Call, end: number | undefined, leave: (reason: unknown) => void): () => void {
+function onCancelOrTimeout(
+  { signal, until }: Call,
+  end: number | undefined,
+  leave: (reason: unknown) => void,
+): () => void {
   if (until === undefined || until === end) return onAbort(signal, () => leave(signal?.reason));
   const scope = new Scope(signal);
   scope.expireIn(Math.max(until - now(), 0));

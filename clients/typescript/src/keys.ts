@@ -2,6 +2,7 @@
 
 import { type Count, countOf, INCREMENT_OPTIONS, type IncrementOptions, incrementBody } from "./counters.js";
 import { BoundFailedError, LockLostError, MmapdError, NotFoundError, PreconditionFailedError } from "./errors.js";
+import { readKey } from "./gets.js";
 import { parseExact, stringifyExact } from "./json.js";
 import {
   checkedLimit,
@@ -251,13 +252,8 @@ export class Keys {
   async #read(key: Key, { revision, consistency }: ReadOptions, call: Call, origin = this.#originOf(revision)) {
     const { prefix, transport } = this.session;
     const request = { ...named("GET", "keys", prefix.full(key), { revision, consistency }), origin };
-    try {
-      const { body, cluster } = await transport.send<Schema["Envelope"]>(request, call);
-      return { entry: prefix.entryWithTtl(body), cluster };
-    } catch (error) {
-      if (error instanceof NotFoundError && !call.signal?.aborted) return { entry: undefined, cluster: error.cluster };
-      throw error;
-    }
+    const { found, cluster } = await readKey(transport, request, call);
+    return { entry: found && prefix.entryWithTtl(found), cluster };
   }
 
   async #replace(key: Key, plain: Request, options: ConditionalOptions, call: Call): Promise<Entry | undefined> {

@@ -116,7 +116,7 @@ export class Lease extends Resource {
     // The release of a lock that has created its lease tells whether it was still held.
     if (this.#checksAtClose && !this.held) await this.#checkFence();
     await this.#renewer.revoke(this.#checksAtClose && this.held ? this.onLoss : undefined);
-    const claim = this.#renewer.ofUnknownOutcome;
+    const claim = this.#renewer.unresolvedClaim;
     // The caller has stopped waiting.
     if (claim) this.session.finishInBackground(this.#renewer.withdraw(claim));
     const { leases } = this.session.transport.clusters;

@@ -32,7 +32,7 @@ export class Renewer {
   /** The response to a `KeyClaim`. */
   held?: Schema["LockHeld"];
   /** A claim that was cancelled or has failed, and may have locked a key. */
-  ofUnknownOutcome?: Request;
+  unresolvedClaim?: Request;
   readonly #transport: Transport;
   readonly #claim?: KeyClaim;
 
@@ -63,7 +63,7 @@ export class Renewer {
       this.origin = cluster;
     } catch (error) {
       const isUnknown = signal?.aborted || (error instanceof MmapdError && error.mayHaveApplied);
-      if (this.#claim && isUnknown) this.ofUnknownOutcome = request;
+      if (this.#claim && isUnknown) this.unresolvedClaim = request;
       throw error;
     }
   }

@@ -58,7 +58,7 @@ class KeyLease(Lease):
         super().__init__(scope, ttl, deadline)
         self._prefix = prefix
         self._owner = owner
-        self._of_unknown_outcome: Request | None = None
+        self._unresolved_request: Request | None = None
 
     def _grant_request(self) -> Request:
         body: _schema.LockRequest = {"any": True, "will_renew": True, "ttl": duration(self._ttl), "owner": self._owner}
@@ -71,16 +71,16 @@ class KeyLease(Lease):
             reply = await self._send(request)
         except BaseException as error:
             if not isinstance(error, Error) or error.may_have_applied:
-                self._of_unknown_outcome = request
+                self._unresolved_request = request
             raise
         held: _schema.LockHeld = reply.json()
         self.held = held
         return held["lease"]
 
     async def _stop(self) -> None:
-        if self._of_unknown_outcome:
+        if self._unresolved_request:
             with suppress(Closed):
-                await _Withdrawal(self._scope, self._of_unknown_outcome)._open()
+                await _Withdrawal(self._scope, self._unresolved_request)._open()
         await super()._stop()
 
     def _revoke_request(self, lease: int) -> Request:
